@@ -65,7 +65,7 @@ func TestCheckReportsRewritesAndProxyMistakes(t *testing.T) {
 		{"route = ^/foo/(.*) rewrite-last:/$1 & route-host = ^a return:403", "use rewrite: here"},
 		{"route = ^/foo/(.*) rewrite-last:/$1 & route-run = LOGIN", "skip the basicauth: rule"},
 		{"route = ^/foo/(.*) seturi:/$1 & ADMIN", bypass},
-		{"STRIP & route-uri = ^/admin LOGIN", "instead of the URI & " + spelling},
+		{"STRIP & route-uri = ^/admin LOGIN", "instead of the URI"},
 		{"ADMIN & route = ^/old$ rewrite:/admin/a?b", `"/old" can reach "/admin/a"`},
 		{"ADMIN & route = ^/go$ rewrite:/${qs[to]}", `"/go" can reach "/admin"`},
 		{`ADMIN & route = ^/(\w+)/(.*\.php)$ rewrite:/$2`, `can reach "/admin/x.php"`},

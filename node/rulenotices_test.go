@@ -23,13 +23,14 @@ func TestCheckReportsLimitsAndLoginsThatRequestsAvoid(t *testing.T) {
 		"[cohort]\n" + upstream + limit:                                                                          skipped + "the limit: rule at a.ini:3",
 		"[cohort]\n" + upstream + login:                                                                          skipped + "the jwt: rule at a.ini:3",
 		"[cohort]\nroute = ^/dav/ uwsgi:,35,0\n" + limit:                                                         skipped,
-		"[cohort]\nroute-run = http:127.0.0.1:1\n" + limit:                                                       "never runs",
+		"[cohort]\nroute-run = http:127.0.0.1:1\n" + limit:                                                       "error: a.ini:3: route-run: this limit: rule never runs",
+		"[uwsgi]\nroute-run = http:127.0.0.1:1\n" + limit:                                                        "a.ini:3: route-run: limit:web never runs, because no request gets past the rule at a.ini:2",
 		"[uwsgi]\n" + upstream + limit:                                                                           "",
 		"[cohort]\n" + limit + upstream:                                                                          "",
 		"[cohort]\n" + upstream + "route = ^/v1/ limit:web\n":                                                    "",
 		"[cohort]\nroute = ^/v2/ limit:web\n" + upstream + limit:                                                 "",
 		"[cohort]\nroute = ^/health last:\n" + limit:                                                             "",
-		"[cohort]\nroute = ^/a goto:a\n" + upstream + "route-run = last:\nroute-label = a\n" + limit:             "a.ini:2: route: a client can avoid the limit: rule at a.ini:6",
+		"[cohort]\nroute = ^/a goto:a\n" + upstream + "route-run = last:\nroute-label = a\n" + limit:             "error: a.ini:2: route: a client can avoid the limit: rule at a.ini:6",
 		"[cohort]\nroute-remote-addr = ^10 goto:a\n" + upstream + "route-run = last:\nroute-label = a\n" + limit: "",
 
 		"[cohort]\n" + byToken + login + "route-run = limit:token\n": "key=${jwt[sub]}",
@@ -47,8 +48,12 @@ func TestCheckReportsLimitsAndLoginsThatRequestsAvoid(t *testing.T) {
 		}
 
 		notices, _, err := Check(cfg)
-		if err != nil || len(notices) != min(len(want), 1) || !strings.Contains(strings.Join(notices, ""), want) {
-			t.Errorf("%snotices %q, error %v; want %q", text, notices, err, want)
+		if err != nil {
+			notices = append(notices, "error: "+err.Error())
+		}
+		if got := strings.Join(notices, ""); len(notices) != min(len(want), 1) || !strings.Contains(got, want) ||
+			strings.HasPrefix(got, "error: ") != strings.HasPrefix(want, "error: ") {
+			t.Errorf("%sgot %q, want %q", text, notices, want)
 		}
 	}
 }

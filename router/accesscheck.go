@@ -32,8 +32,8 @@ func accessOfStatus(status int) accessKind {
 	return accessNone
 }
 
-// DeclareAuthentication marks the rule's action as one that authenticates clients, so that the router can give a notice
-// if the rules around it let requests bypass it. next is true if a request with rejected credentials continues with the
+// DeclareAuthentication marks the rule's action as one that authenticates clients, so that the router can check whether
+// the rules around it let requests bypass it. next is true if a request with rejected credentials continues with the
 // next rule.
 func (s *RuleScope) DeclareAuthentication(next bool) {
 	s.access = accessLogin
@@ -86,9 +86,11 @@ type ruleRole struct {
 	Rule
 	ruleFacts
 
-	endsFlow bool           // no request continues from this rule to the next one
-	prefix   string         // the result of pathPrefix
-	pattern  *pcre.Regexp   // see Rule.pathPattern
+	endsFlow bool         // no request continues from this rule to the next one
+	prefix   string       // the result of pathPrefix
+	pattern  *pcre.Regexp // see Rule.pathPattern
+	literal  *string      // the result of patternPrefix; nil until it is needed
+	next     nextRules
 	inverse  *regexp.Regexp // of newPath; nil until it is needed
 	scratch  pcre.Scratch   // for pattern
 }
@@ -96,62 +98,129 @@ type ruleRole struct {
 // isLogin reports whether the rule's action authenticates clients.
 func (r ruleRole) isLogin() bool { return r.access == accessLogin || r.access == accessLoginNext }
 
-// orderNotices returns a notice for each unconditional limit or authentication rule that a dispatching rule precedes.
-func orderNotices(rules []ruleRole) (notices []string) {
-	for i, role := range rules {
-		if !role.dispatches || !role.CheckOrder {
-			continue
-		}
+// sharesUser reports whether the rule is a login that accepts the user of an earlier one. jwt: always requires its token.
+func (r *ruleRole) sharesUser() bool { return r.isLogin() && r.actionName() != "jwt" }
 
-		for j := i + 1; j < len(rules); j++ {
-			later := rules[j]
-			if rules[j-1].endsFlow && !later.endsFlow {
-				break // a separate branch, which only a jump reaches
-			}
+// satisfiesLaterLogins reports whether each request that passes the rule has a user, whom later logins accept.
+func (r *ruleRole) satisfiesLaterLogins() bool { return r.access == accessLogin && r.sharesUser() }
 
-			if later.isLogin() && slices.ContainsFunc(rules[i+1:j], role.leavesApplicationTo) {
-				continue // a limit keeps its notice: unlike a missing login, a missing limit is not obvious
-			}
-
-			limit := later.limits && !later.endsFlow // an unreachable limit has its own notice
-			repeats := func(earlier ruleRole) bool { return earlier.Action == later.Action && earlier.covers(role.Rule) }
-			if (later.isLogin() || limit) && later.matchesAll() && !slices.ContainsFunc(rules[:i], repeats) {
-				const format = "%s: %s: requests that this rule passes on skip the %s: rule at %s; " +
-					"move that rule before this one, or give it a condition"
-				name, _, _ := strings.Cut(later.Action, ":")
-				notices = append(notices, fmt.Sprintf(format, role.Where, role.option(), name, later.Where))
-			}
-		}
-	}
-	return notices
+func (r Rule) actionName() string {
+	name, _, _ := strings.Cut(r.Action, ":")
+	return name
 }
 
-// leavesApplicationTo reports whether the rule passes on every path outside a prefix, and rewrite replaces that prefix.
-// The rules after such a pair belong to the application below the prefix.
-func (r *ruleRole) leavesApplicationTo(rewrite ruleRole) bool {
-	if r.Kind != KindIfNot || r.pattern == nil || !rewrite.rewritesPath || rewrite.terminal {
+// actionWithoutRealm returns the rule's action without the name that browsers show in the login prompt. The realm of spnego:
+// remains, because it selects users.
+func (r Rule) actionWithoutRealm() string {
+	name, args, _ := strings.Cut(r.Action, ":")
+	switch strings.TrimSuffix(name, "-next") {
+	case "basicauth", "ldapauth":
+		_, args, _ = strings.Cut(args, ",")
+	case "radius":
+		isRealm := func(item string) bool { return strings.HasPrefix(item, "realm=") }
+		args = strings.Join(slices.DeleteFunc(SplitEscaped(args, ','), isRealm), ",")
+	}
+	return name + ":" + args
+}
+
+// checkAccessRules reports the access rules of the route chain that other rules keep from protecting their requests.
+func (rt *Router) checkAccessRules(rules []ruleRole, cfg *Config) {
+	var f findings
+	shadowed := f.checkShadows(rules)
+	f.checkOrder(rules, shadowed)
+	f.checkSkips(rules, cfg)
+
+	rt.notices = append(rt.notices, f.notices...)
+	rt.unsafe = append(rt.unsafe, f.unsafe...)
+}
+
+// checkOrder gives a notice for each unconditional limit or authentication rule that a dispatching rule precedes, and for each
+// limit that no request reaches. It omits the rules that are shadowed, which have an error.
+func (f *findings) checkOrder(rules []ruleRole, shadowed map[int]bool) {
+	var rewrites prefixIndex
+	var dispatchers []int // of the current branch
+	byAction := indexByAction(rules)
+	endedAt := ""
+	for j := range rules {
+		later := &rules[j]
+		if !later.endsFlow {
+			if endedAt != "" {
+				dispatchers = nil // a separate branch, which only a jump reaches
+			}
+			endedAt = ""
+		}
+
+		switch {
+		case shadowed[j]:
+		case later.limits && endedAt != "":
+			f.noticef(&later.Rule, "%s never runs, because no request gets past the rule at %s; move it before that rule", later.Action, endedAt)
+		case (later.isLogin() || later.limits) && later.matchesAll():
+			for _, i := range dispatchers {
+				r := &rules[i]
+
+				// A limit keeps its notice: unlike a missing login, a missing limit is not obvious.
+				isOtherSite := later.isLogin() && r.leavesApplicationTo(&rewrites, i)
+				if !isOtherSite && !byAction.covering(later.Action, &r.Rule).hasBetween(0, i) {
+					f.noticef(&r.Rule, "requests that this rule passes on skip the %s: rule at %s; move that rule before this one, "+
+						"or give it a condition", later.actionName(), later.Where)
+				}
+			}
+		}
+
+		if later.endsFlow && endedAt == "" {
+			endedAt = later.Where
+		}
+		if later.dispatches && later.CheckOrder {
+			dispatchers = append(dispatchers, j)
+		}
+		if later.rewritesPath && !later.terminal {
+			rewrites.add(later.prefix, j)
+		}
+	}
+}
+
+// leavesApplicationTo reports whether the rule, which has the index i, passes on every path outside a prefix, and one of the
+// later rewrites replaces that prefix. The rules after such a pair belong to the application below the prefix.
+func (r *ruleRole) leavesApplicationTo(rewrites *prefixIndex, i int) bool {
+	if r.Kind != KindIfNot || r.pattern == nil || len(r.patternPrefix()) <= 1 {
 		return false
 	}
 
-	prefix := r.patternPrefix()
-	return len(prefix) > 1 && rewrite.pathPrefix() == prefix
+	_, found := ruleLists{rewrites.exact[r.patternPrefix()]}.next(i + 1)
+	return found
 }
 
 // accessNotices returns a notice for each access rule of the route chain that requests may bypass because of the order
 // of the rules. Jumps are not followed.
 func accessNotices(rules []ruleRole, servesOriginal bool) (notices []string) {
 	setURI := slices.IndexFunc(rules, func(role ruleRole) bool { return role.rewritesURI })
-	for i, role := range rules {
+	byAction := indexByAction(rules)
+	rewrites := indexRewrites(rules)
+
+	logins := coverIndex{}
+	lastUserTest := -1
+	for i := range rules {
+		role := &rules[i]
+		if role.isLogin() {
+			logins.add("", &role.Rule, i)
+		}
+		if role.Subject == "remote-user" || strings.Contains(role.Test, "${REMOTE_USER}") {
+			lastUserTest = i
+		}
+	}
+
+	for i := range rules {
+		role := &rules[i]
 		if role.access == accessNone {
 			continue
 		}
 
-		name, _, _ := strings.Cut(role.Action, ":")
-		prefix := fmt.Sprintf("%s: %s: %s: ", role.Where, role.option(), name)
-		repeats := func(earlier ruleRole) bool { return earlier.Action == role.Action && earlier.covers(role.Rule) }
-		follows := func(j int) bool { return j >= 0 && j < i && !slices.ContainsFunc(rules[:j], repeats) }
-		rewrite, reason := hidingRewrite(rules[:i], &role, servesOriginal)
-		disabling, example := disablingRewrite(rules[:i], &role)
+		prefix := fmt.Sprintf("%s: %s: %s: ", role.Where, role.option(), role.actionName())
+		follows := func(j int) bool {
+			return j >= 0 && j < i && !byAction.covering(role.Action, &role.Rule).hasBetween(0, j)
+		}
+		rewrite, reason := rewrites.hiding(i, servesOriginal)
+		disabling, example := rewrites.disabling(i)
 		isLimit := role.access == accessLimit
 		switch {
 		case follows(disabling) && (isLimit || !follows(rewrite)):
@@ -167,10 +236,7 @@ func accessNotices(rules []ruleRole, servesOriginal bool) (notices []string) {
 				"or a copy of it, before that rule")
 		}
 
-		decides := func(later ruleRole) bool {
-			return (later.isLogin() && later.covers(role.Rule)) || later.Subject == "remote-user" || strings.Contains(later.Test, "${REMOTE_USER}")
-		}
-		if role.access == accessLoginNext && !slices.ContainsFunc(rules[i+1:], decides) {
+		if role.access == accessLoginNext && lastUserTest <= i && !logins.covering("", &role.Rule).hasBetween(i+1, len(rules)) {
 			notices = append(notices, prefix+
 				"requests with a wrong password are admitted, because no later authentication rule has the same test; "+
 				"end the chain with an action without -next")
@@ -181,13 +247,12 @@ func accessNotices(rules []ruleRole, servesOriginal bool) (notices []string) {
 
 // covers reports whether r is known to match every request that other matches.
 func (r Rule) covers(other Rule) bool {
-	if r.matchesAll() {
-		return true
-	}
-	if r.Kind != other.Kind || r.Subject != other.Subject {
-		return false
-	}
-	rest, ok := strings.CutPrefix(other.Test, r.Test)
+	return r.matchesAll() || (r.Kind == other.Kind && r.Subject == other.Subject && other.isCoveredByTest(r.Test))
+}
+
+// isCoveredByTest reports whether r would match all its requests, and possibly more, with another test.
+func (r Rule) isCoveredByTest(test string) bool {
+	rest, ok := strings.CutPrefix(r.Test, test)
 	subpath := r.Kind == KindMatch && strings.HasPrefix(rest, "/") && !strings.Contains(rest, "|") // ^/a covers ^/a/b
 	return ok && (rest == "" || subpath)
 }

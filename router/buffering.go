@@ -3,7 +3,6 @@ package router
 import (
 	"errors"
 	"fmt"
-	"slices"
 )
 
 // doNotBuffer builds donotbuffer:, which makes the gateway stream the request body. The router buffers no body itself, so
@@ -27,34 +26,40 @@ func doNotBuffer(args string, s *RuleScope) (Action, error) {
 
 // bufferingNotices returns a notice for each donotbuffer: rule that the requests that it matches do not reach.
 func bufferingNotices(rules []ruleRole) (notices []string) {
-	for i, role := range rules {
-		if !role.streamsBody {
-			continue
+	takers := coverIndex{} // the rules that end routing
+	var takeAll []int      // those of them that match every request
+	isTarget := map[int]bool{}
+	lastTarget := 0
+	lastRewrite := 0
+	for i := range rules {
+		r := &rules[i]
+		if isTarget[i] {
+			lastTarget = i
 		}
 
-		if where := shadowedBy(rules, i); where != "" {
-			const format = "%s: %s: donotbuffer: never runs, because its requests do not get past the rule at %s; move it before that rule"
-			notices = append(notices, fmt.Sprintf(format, role.Where, role.option(), where))
+		if r.streamsBody {
+			taker, found := takers.covering("", &r.Rule).next(max(lastTarget, lastRewrite))
+			if !found {
+				taker, found = ruleLists{takeAll}.next(lastTarget)
+			}
+			if found {
+				const format = "%s: %s: donotbuffer: never runs, because its requests do not get past the rule at %s; move it before that rule"
+				notices = append(notices, fmt.Sprintf(format, r.Where, r.option(), rules[taker].Where))
+			}
+		}
+
+		for _, target := range r.targets {
+			isTarget[target] = true
+		}
+		if r.rewritesPath || r.rewritesURI {
+			lastRewrite = i
+		}
+		if r.terminal {
+			takers.add("", &r.Rule, i)
+		}
+		if r.terminal && r.matchesAll() {
+			takeAll = append(takeAll, i)
 		}
 	}
 	return notices
-}
-
-// shadowedBy returns the position of an earlier rule that is known to take every request that rules[i] matches, or "".
-func shadowedBy(rules []ruleRole, i int) string {
-	rewritten := false
-	for j := i - 1; j >= 0; j-- {
-		jumpsPast := func(r ruleRole) bool { return slices.Contains(r.targets, j+1) }
-		if slices.ContainsFunc(rules, jumpsPast) {
-			return ""
-		}
-
-		earlier := rules[j]
-		takesAll := earlier.matchesAll() || (!rewritten && earlier.covers(rules[i].Rule))
-		if earlier.terminal && takesAll {
-			return earlier.Where
-		}
-		rewritten = rewritten || earlier.rewritesPath || earlier.rewritesURI
-	}
-	return ""
 }

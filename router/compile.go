@@ -139,12 +139,12 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 	if name == "route" {
 		rt.notices = append(rt.notices, accessNotices(roles, cfg.ServesOriginalPath)...)
 		rt.notices = append(rt.notices, rewriteNotices(roles)...)
-		rt.notices = append(rt.notices, orderNotices(roles)...)
 		rt.notices = append(rt.notices, cacheNotices(roles)...)
 		rt.notices = append(rt.notices, bufferingNotices(roles)...)
 		rt.notices = append(rt.notices, prefixNotices(roles, cfg)...)
-		rt.notices = append(rt.notices, skipNotices(roles, cfg.ServesScripts)...)
+		rt.checkAccessRules(roles, cfg)
 
+		findNextRules(roles)
 		for i := range roles {
 			c.rules[i].onlyExempts = onlyExempts(roles, i)
 		}

@@ -34,8 +34,11 @@ type Config struct {
 	KeepEncodedSlashes bool // do not decode %2f in PATH_INFO
 	ExportCert         bool // provide the client certificate to rules and upstreams as HTTPS_CC
 
-	DefaultVars  [][2]string // name-value pairs set on every request, except those that have ForwardedVars
-	SuppliedVars []string    // variables that requests may have in addition to the standard ones; reading them causes no notice
+	DefaultVars [][2]string // name-value pairs set on every request, except those that have ForwardedVars
+
+	// SuppliedVars are the variables that a reverse proxy usually sends in addition to the standard ones. It may also send others,
+	// so with this field, an unknown variable in an access rule only gets a notice.
+	SuppliedVars []string
 
 	TrustedProxies forwarded.Proxies // peers whose forwarding headers set REMOTE_ADDR
 
@@ -43,16 +46,19 @@ type Config struct {
 	// Otherwise the zero TrustedProxies leaves forwarding headers unchanged.
 	TrustNoneByDefault bool
 
-	// ServesOriginalPath says that a handler, such as that of static files, ignores rewrites. It only selects notices.
+	// ServesOriginalPath says that a handler, such as that of static files, ignores rewrites. It only affects the checks.
 	ServesOriginalPath bool
 
-	// ServesScripts says that a handler runs scripts whose path may be followed by a PATH_INFO. It only selects notices.
+	// ServesScripts says that the handler runs scripts whose path may be followed by a PATH_INFO. It only affects the checks.
 	ServesScripts bool
 
-	// Prefixes are the static maps and the mounts that only a path selects. They only select notices.
+	// Upstreams are the addresses to which the handler passes requests for any path. They only affect the checks.
+	Upstreams []string
+
+	// Prefixes are the static maps and the mounts that only a path selects. They only affect the checks.
 	Prefixes []ServedPrefix
 
-	// ServesSite says that the handler has a site of its own, such as an upstream, besides its static maps. It only selects notices.
+	// ServesSite says that the handler has a site of its own, such as an upstream, besides its static maps. It only affects the checks.
 	ServesSite bool
 
 	Predecessor *Router // a router with the same Metrics, whose counters and metric values the new one shares; may be nil
@@ -187,7 +193,7 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 	rt.vars = cfg.DefaultVars
 	rt.proxies = cfg.TrustedProxies
 	rt.implicitNone = cfg.TrustNoneByDefault && !cfg.TrustedProxies.Enabled()
-	rt.notices = append(rt.notices, rt.varUsage.notices(cfg)...)
+	rt.checkVars(&cfg)
 	rt.exportCert = cfg.ExportCert
 	rt.harakiri = cfg.Harakiri
 	rt.backtraceDepth = cfg.BacktraceDepth

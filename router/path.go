@@ -3,8 +3,6 @@ package router
 import (
 	"errors"
 	"net/http"
-	"regexp"
-	"slices"
 	"strings"
 )
 
@@ -111,31 +109,6 @@ func (s *RuleScope) jumpInBothPathForms(test Condition, want bool) Condition {
 		}
 		return is, err
 	}
-}
-
-// refusingAction matches an action that responds with a redirect or an error status.
-var refusingAction = regexp.MustCompile(`^(redirect|(return|break):\s*[345])`)
-
-// onlyExempts reports whether rules[i] jumps over an access rule, and a request gains nothing by not jumping. It could if a
-// skipped rule diverts it from a later refusal or to another destination, or if a skipped login satisfies a later one.
-func onlyExempts(rules []ruleRole, i int) bool {
-	end := len(rules)
-	if targets := rules[i].targets; len(targets) > 0 {
-		end = targets[0]
-	}
-	skipped, later := rules[i+1:end], rules[end:]
-
-	guards := func(r ruleRole) bool { return r.guards }
-	diverts := func(r ruleRole) bool { return !r.guards && (r.terminal || r.rewritesPath || len(r.setVars) > 0) }
-	refuses := func(r ruleRole) bool { return r.guards || refusingAction.MatchString(r.Action) }
-	mayAvoidRefusal := slices.ContainsFunc(skipped, diverts) && slices.ContainsFunc(later, refuses)
-
-	// A login for every request also protects the other destination.
-	takesAll := func(r ruleRole) bool { return r.matchesAll() && (r.dispatches || r.jumps()) }
-	protectsAll := func(r ruleRole) bool { return r.access == accessLogin && r.matchesAll() }
-	selectsDestination := slices.ContainsFunc(skipped, takesAll) && !slices.ContainsFunc(skipped, protectsAll)
-
-	return slices.ContainsFunc(skipped, guards) && !mayAvoidRefusal && !selectsDestination && !slices.ContainsFunc(later, ruleRole.isLogin)
 }
 
 // hasOtherPathForm reports whether the canonical form of the path may differ from the path as it was sent.

@@ -20,23 +20,34 @@ var conditionPatterns = map[string]string{
 	"startswith": "^TEXT", "endswith": "TEXT$", "contains": "TEXT", "contain": "TEXT",
 }
 
+// constantTest returns the template that the rule's test compares with a constant, and the test as a regular expression. ok is false
+// for other tests.
+func (r Rule) constantTest() (subject, source string, ok bool) {
+	name, args, _ := strings.Cut(r.Test, ":")
+	subject, operand, hasOperand := strings.Cut(args, ";")
+	if conditionPatterns[name] == "^TEXT$" && !strings.Contains(subject, "${") {
+		subject, operand = operand, subject
+	}
+
+	switch {
+	case r.Kind == KindMatch:
+		return "${" + subjects[r.Subject] + "}", r.Test, true
+	case r.Kind != KindIf && r.Kind != KindIfNot:
+	case name == "empty":
+		return args, "^$", true
+	case !hasOperand || strings.Contains(operand, "${"):
+	case name == "regexp" || name == "re":
+		return subject, operand, true
+	case conditionPatterns[name] != "":
+		return subject, strings.Replace(conditionPatterns[name], "TEXT", regexp.QuoteMeta(operand), 1), true
+	}
+	return "", "", false
+}
+
 // pathPattern returns the rule's test as a regular expression, or nil unless it compares the path or the URI with a constant.
 func (r Rule) pathPattern() *pcre.Regexp {
-	name, args, _ := strings.Cut(r.Test, ":")
-	subject, operand, _ := strings.Cut(args, ";")
-	onPath := slices.Contains([]string{"${PATH_INFO}", "${lower[PATH_INFO]}", "${REQUEST_URI}"}, subject)
-
-	var source string
-	switch {
-	case r.Kind == KindMatch && (r.Subject == "" || r.Subject == "uri"):
-		source = r.Test
-	case !onPath || strings.Contains(operand, "${"):
-		return nil
-	case name == "regexp" || name == "re":
-		source = operand
-	case conditionPatterns[name] != "":
-		source = strings.Replace(conditionPatterns[name], "TEXT", regexp.QuoteMeta(operand), 1)
-	default:
+	subject, source, ok := r.constantTest()
+	if !ok || !slices.Contains([]string{"${PATH_INFO}", "${lower[PATH_INFO]}", "${REQUEST_URI}"}, subject) {
 		return nil
 	}
 
@@ -45,7 +56,7 @@ func (r Rule) pathPattern() *pcre.Regexp {
 }
 
 // literalStart matches the start of an anchored pattern, up to the first byte that is not a required literal.
-var literalStart = regexp.MustCompile(`^(?:\(\?i\))?\^([\w/-]*)(?:[^?*{]|$)`)
+var literalStart = regexp.MustCompile(`^(?:\(\?-?i\))?\^((?:[\w/-]|\\\.)*)(?:[^?*{]|$)`)
 
 // simpleGroup matches a group that contains no other.
 var simpleGroup = regexp.MustCompile(`\([^()]*\)`)
@@ -60,12 +71,19 @@ func (r *ruleRole) pathPrefix() string {
 
 // patternPrefix is like pathPrefix for the rule's pattern, which must not be nil. It ignores whether the rule negates it.
 func (r *ruleRole) patternPrefix() string {
-	source := r.pattern.String()
+	if r.literal == nil {
+		r.literal = new(strings.ToLower(literalPrefix(r.pattern.String())))
+	}
+	return *r.literal
+}
+
+// literalPrefix returns a text with which, apart from case, every text starts that a pattern matches.
+func literalPrefix(source string) string {
 	match := literalStart.FindStringSubmatch(source)
 	if match == nil || strings.Contains(simpleGroup.ReplaceAllString(source, ""), "|") {
 		return ""
 	}
-	return strings.ToLower(match[1])
+	return strings.ReplaceAll(match[1], `\`, "")
 }
 
 // matches reports whether the rule's action may run for a request, and whether it must.
@@ -109,24 +127,30 @@ func (r *ruleRole) exceptions() (paths []string) {
 		return nil
 	}
 
-	listed := r.pattern
-	if r.Kind != KindIfNot {
-		parts := negativeLookahead.FindStringSubmatch(r.pattern.String())
-		if parts == nil {
-			return nil
-		}
-
-		var err error
-		listed, err = pcre.Compile(parts[1] + "(?:" + parts[2])
-		if err != nil {
-			return nil
-		}
+	listed := exceptionExamples(negativeLookahead, r.pattern)
+	if r.Kind == KindIfNot {
+		listed = r.pattern.Examples(nil)
 	}
 
-	for _, text := range listed.Examples(nil) {
+	for _, text := range listed {
 		paths = append(paths, MergeSlashes("/"+text), MergeSlashes("/"+text+"/x"))
 	}
 	return slices.DeleteFunc(paths, r.mustMatch)
+}
+
+// exceptionExamples returns examples of what the negative lookahead of a pattern excludes. The groups of form are the text
+// before and after its "(?!".
+func exceptionExamples(form *regexp.Regexp, pattern *pcre.Regexp) []string {
+	parts := form.FindStringSubmatch(pattern.String())
+	if parts == nil {
+		return nil
+	}
+
+	listed, err := pcre.Compile(parts[1] + "(?:" + parts[2])
+	if err != nil {
+		return nil
+	}
+	return listed.Examples(nil)
 }
 
 // isWholePath reports whether the segment is a variable that has the path of the request.

@@ -18,6 +18,20 @@ const (
 // rewriteNotices returns a notice for each guard into whose path a rewrite leads, unless the guard sees the result. It searches
 // for a request that shows the bypass, and can miss one if the patterns are unusual.
 func rewriteNotices(rules []ruleRole) (notices []string) {
+	var rewrites []int
+	var unseen []int // the rewrites whose result even a later guard may not see
+	for i := range rules {
+		if r := &rules[i]; len(r.newPath.segments) > 0 {
+			rewrites = append(rewrites, i)
+			if r.terminal || r.rewritesURI {
+				unseen = append(unseen, i)
+			}
+		}
+	}
+	if len(rewrites) == 0 {
+		return nil
+	}
+
 	search := bypassSearch{rules: rules}
 	var jumpGoals []string // a jump may select the paths of an unconditional guard
 	for j := range rules {
@@ -35,13 +49,14 @@ func rewriteNotices(rules []ruleRole) (notices []string) {
 			goals = append(goals, jumpGoals...)
 		}
 
-		for i := range rules {
-			rewrite := &rules[i]
-			alwaysSeen := i < j && !search.followsJump && guard.seesResultOf(rewrite)
-			if len(rewrite.newPath.segments) == 0 || alwaysSeen {
-				continue
-			}
+		suspects := ruleLists{rewrites}
+		if !search.followsJump && !guard.testsURI {
+			firstLater, _ := slices.BinarySearch(rewrites, j)
+			suspects = ruleLists{unseen, rewrites[firstLater:]}
+		}
 
+		for i := range suspects.between(0, len(rules)) {
+			rewrite := &rules[i]
 			if d, found := search.find(i, j, goals); found {
 				name, _, _ := strings.Cut(guard.Action, ":")
 				notices = append(notices, fmt.Sprintf("%s: %s: a request for %q can reach %q without passing the %s: rule at %s; %s",
@@ -204,35 +219,71 @@ func rewriteAdvice(rewrite, guard *ruleRole) string {
 	return strings.Join(steps, ", and ")
 }
 
-// hidingRewrite returns the index of the first of the earlier rules that replaces a path that guard needs to see, and the reason.
-// The index is -1 if there is none. servesOriginal is [Config.ServesOriginalPath].
-func hidingRewrite(earlier []ruleRole, guard *ruleRole, servesOriginal bool) (index int, reason string) {
-	guarded := guard.pathPrefix()
-	branchesOnPath := func(r ruleRole) bool { return r.testsPath && (r.continues || len(r.targets) > 0) }
-	for i := range earlier {
-		r := &earlier[i]
+// rewriteIndex finds the rules that change the path before an access rule sees it.
+type rewriteIndex struct {
+	rules    []ruleRole
+	byPrefix prefixIndex
+	terminal prefixIndex // those of byPrefix that end routing
+	ignored  []int       // the rewrites that HTTP upstreams ignore
+	branches []int       // the jumps that test the path
+}
+
+func indexRewrites(rules []ruleRole) *rewriteIndex {
+	x := &rewriteIndex{rules: rules}
+	for i := range rules {
+		r := &rules[i]
+		if r.testsPath && (r.continues || len(r.targets) > 0) {
+			x.branches = append(x.branches, i)
+		}
 		if !r.rewritesPath {
 			continue
 		}
 
-		own := r.pathPrefix()
-		overlap := strings.HasPrefix(own, guarded) || strings.HasPrefix(guarded, own)
-		testsPath := (guard.testsPath && !guard.matchesAll()) || (guard.testsURI && r.terminal)
-		switch {
-		case r.UWSGI || len(r.newPath.segments) == 0: // the latter is fixpathinfo:
-			return i, "while static files and HTTP upstreams use the original path"
-		case !overlap:
-		case servesOriginal && (testsPath || slices.ContainsFunc(earlier[i+1:], branchesOnPath)):
-			return i, "while static files, check-cache and scripts that read REQUEST_URI use the original path"
+		x.byPrefix.add(r.prefix, i)
+		if r.terminal {
+			x.terminal.add(r.prefix, i)
+		}
+		if r.UWSGI || len(r.newPath.segments) == 0 { // the latter is fixpathinfo:
+			x.ignored = append(x.ignored, i)
 		}
 	}
-	return -1, ""
+	return x
 }
 
-// disablingRewrite returns the index of the first of the earlier rules that changes the paths of guard so that it no longer
-// matches them, and an example. The index is -1 if there is none.
-func disablingRewrite(earlier []ruleRole, guard *ruleRole) (index int, _ detour) {
-	if guard.pattern == nil || guard.Kind == KindIfNot || !guard.selectsPaths() {
+// hiding returns the index of the first rule that replaces a path that the guard rules[j] needs to see, and the reason. The index
+// is -1 if there is none. servesOriginal is [Config.ServesOriginalPath].
+func (x *rewriteIndex) hiding(j int, servesOriginal bool) (index int, reason string) {
+	guard := &x.rules[j]
+	suspects := ruleLists{x.ignored}
+	if servesOriginal {
+		overlapping := x.byPrefix.overlapping(guard.prefix)
+		first, _ := overlapping.next(0)
+		switch {
+		case (guard.testsPath && !guard.matchesAll()) || (ruleLists{x.branches}).hasBetween(first+1, j):
+			suspects = append(suspects, overlapping...)
+		case guard.testsURI:
+			suspects = append(suspects, x.terminal.overlapping(guard.prefix)...)
+		}
+	}
+
+	switch i, found := suspects.next(0); {
+	case !found || i >= j:
+		return -1, ""
+	case len(x.ignored) > 0 && i == x.ignored[0]:
+		return i, "while static files and HTTP upstreams use the original path"
+	default:
+		return i, "while static files, check-cache and scripts that read REQUEST_URI use the original path"
+	}
+}
+
+// maxDisablingRewrites limits the rewrites that are tried for one guard.
+const maxDisablingRewrites = 64
+
+// disabling returns the index of the first rule that changes the paths of the guard rules[j] so that it no longer matches them,
+// and an example. The index is -1 if there is none.
+func (x *rewriteIndex) disabling(j int) (index int, _ detour) {
+	guard := &x.rules[j]
+	if guard.pattern == nil || guard.Kind == KindIfNot || !guard.selectsPaths() || !(ruleLists{x.byPrefix.below[""]}).hasBetween(0, j) {
 		return -1, detour{}
 	}
 
@@ -242,9 +293,20 @@ func disablingRewrite(earlier []ruleRole, guard *ruleRole) (index int, _ detour)
 	}
 	guarded = slices.DeleteFunc(guarded, func(path string) bool { return !guard.mustMatch(path) })
 
-	for i := range earlier {
-		r := &earlier[i]
-		if !r.rewritesPath || len(r.newPath.segments) == 0 || (guard.testsURI && !r.terminal) {
+	var suspects ruleLists
+	for _, path := range guarded {
+		suspects = append(suspects, x.byPrefix.matching(strings.ToLower(path))...)
+	}
+
+	tried := 0
+	for i := range suspects.between(0, j) {
+		tried++
+		if tried > maxDisablingRewrites {
+			break
+		}
+
+		r := &x.rules[i]
+		if len(r.newPath.segments) == 0 || (guard.testsURI && !r.terminal) {
 			continue
 		}
 

@@ -253,10 +253,10 @@ func TestCompileReportsAllErrors(t *testing.T) {
 	}
 }
 
-func TestConditionWithoutSemicolonProducesNotice(t *testing.T) {
+func TestConditionWithoutSemicolonIsUnsafe(t *testing.T) {
 	rt := mustCompile(t, Builtins(), "route-if = regexp:${PATH_INFO} last:")
-	if got := fmt.Sprint(rt.Notices()); !strings.Contains(got, "app.ini:1: route-if: regexp:") {
-		t.Errorf("Notices() = %s, want the condition without a semicolon", got)
+	if got := fmt.Sprint(rt.Unsafe()); !strings.Contains(got, "app.ini:1: route-if: regexp:") {
+		t.Errorf("Unsafe() = %s, want the condition without a semicolon", got)
 	}
 }
 

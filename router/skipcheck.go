@@ -1,177 +1,340 @@
 package router
 
 import (
-	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 )
 
 // An access rule protects every spelling of what its own test matches. Jumps and variables see one spelling, which the client
-// chooses. This file finds access rules that depend on them. It is not meant to find every case; see decision 0163.
+// chooses. This file finds access rules that depend on them. It proves each finding with two spellings of one request (see
+// evasion.go), of which only one passes the access rule on its way to the same destination (see dryrun.go). It can miss a case.
 
-var (
-	spelledVars = regexp.MustCompile(`[{[](PATH_INFO|HTTP_HOST|SERVER_NAME|REQUEST_URI|QUERY_STRING)[]}]|\{qs\[`)
-	rawVars     = regexp.MustCompile(`[{[](REQUEST_URI|QUERY_STRING)[]}]`) // no rule normalizes these
-	fileTest    = regexp.MustCompile(`^(exists|isfile|isdir|islink|isexec):`)
-)
+// findings are the results of the checks that compare rules.
+type findings struct {
+	notices []string
+	unsafe  []error
+}
 
+func (f *findings) noticef(r *Rule, format string, args ...any) {
+	f.notices = append(f.notices, r.Where+": "+r.option()+": "+fmt.Sprintf(format, args...))
+}
+
+func (f *findings) unsafef(r *Rule, format string, args ...any) {
+	f.unsafe = append(f.unsafe, fmt.Errorf("%s: %s: %s", r.Where, r.option(), fmt.Sprintf(format, args...)))
+}
+
+// Every start and reload waits for the check, so its work is linear in the number of rules. The unit is one test of a rule. Only
+// hundreds of jumps without a literal prefix exhaust it.
 const (
-	ownTestRemedy = "put that test in the access rule itself, and jump only on the address, the method or a header"
-	rawTestRemedy = "test the path with route, and a parameter with route-if and ${qs[NAME]}"
-	suffixRemedy  = "start the pattern with a directory that has no scripts, or move this rule below the login"
+	initialWork = 2_000_000
+	workPerRule = 200
 )
 
-// skipNotices returns a notice for each rule that lets a client avoid an access rule, or choose its key or cost, by the spelling
-// of a request. servesScripts is [Config.ServesScripts].
-func skipNotices(rules []ruleRole, servesScripts bool) (notices []string) {
-	report := func(cause, guard *ruleRole, remedy string) {
-		if guard != nil {
-			const format = "%s: %s: a client can avoid the %s: rule at %s by spelling the path, Host or query differently; %s"
-			name, _, _ := strings.Cut(guard.Action, ":")
-			notices = append(notices, fmt.Sprintf(format, cause.Where, cause.option(), name, guard.Where, remedy))
-		}
-	}
+// A goal is a later rule whose pattern suggests paths to try. A branch has all goals in a chain of ordinary length, and otherwise
+// the nearest ones.
+const (
+	goalsPerChain = 20_000
+	minGoals      = 4
+)
 
-	anyGuard := func(*ruleRole) bool { return true }
-	flags := map[string]*ruleRole{} // variables that depend on a spelling, each with the rule that read the spelling
-	for i := range rules {
-		r := &rules[i]
-		test := r.testedText()
-		negated := r.Kind == KindIfNot
+// skipCheck holds the rules of the route chain, prepared for dry runs.
+type skipCheck struct {
+	cfg    *Config
+	rules  []ruleModel
+	labels map[string]int
 
-		cause := r
-		for _, name := range r.readVars {
-			if flags[name] != nil && !fileTest.MatchString(r.Test) {
-				cause = flags[name]
-			}
-		}
-		readsFlag := cause != r
+	denials     prefixIndex // conditional deny rules that test only the request
+	steering    prefixIndex // the other access rules, and the rules that change the way of a request
+	goals       prefixIndex
+	scriptGoals prefixIndex // the goals that are access rules for scripts
 
-		switch {
-		case r.guards && readsFlag:
-			report(cause, r, ownTestRemedy)
-		case r.guards && !negated && rawVars.MatchString(test): // a negated test already applies to unknown spellings
-			report(r, r, rawTestRemedy)
-		case strings.HasPrefix(r.Action, "addvar:") && (readsFlag || spelledVars.MatchString(test+r.Action)):
-			for _, name := range r.setVars {
-				flags[name] = cause
-			}
-		case r.guards || !r.terminal || r.matchesAll(): // not a branch
-		case readsFlag: // either result of the test can stand for the protected requests
-			report(cause, cmp.Or(skippedGuard(rules, i, true, anyGuard), skippedGuard(rules, i, false, anyGuard)), ownTestRemedy)
-		case spelledVars.MatchString(test):
-			selects := !negated && !negativeLookahead.MatchString(r.Test)
-			report(r, skippedGuard(rules, i, selects, anyGuard), ownTestRemedy)
-			if servesScripts && selects && (r.jumps() || r.continues) && !r.rewritesPath && r.pattern != nil {
-				report(r, skippedGuard(rules, i, false, r.exemptsScriptOf), suffixRemedy)
-			}
-		}
-	}
-	return notices
+	firstSetter  map[string]int // for each variable that only addvar: sets
+	destinations [][]string     // for each rule, some of those that a request can reach from it
+	lastGuard    int
+	hasScripts   bool
+	work         int // what remains
 }
 
-// testedText returns the rule's test with its subject as a variable. It omits file names, and the query parameters of a jump,
-// which guardQuery protects.
-func (r Rule) testedText() string {
-	switch {
-	case r.Kind == KindMatch && !r.matchesAll():
-		return "${" + subjects[r.Subject] + "}"
-	case fileTest.MatchString(r.Test):
-		return ""
-	case r.jumps():
-		return strings.ReplaceAll(r.Test, "${qs[", "")
-	}
-	return r.Test
-}
-
-// skippedGuard returns an access rule that a client avoids by reversing the result of the test of rules[i], or nil. applies says
-// whether rules[i] applies to an honest request. Only access rules that counts accepts are considered.
-func skippedGuard(rules []ruleRole, i int, applies bool, counts func(guard *ruleRole) bool) *ruleRole {
-	branch := &rules[i]
-	if !follow(rules, 0, branch.misspelled(true), nil).runs[i] {
-		return nil // earlier rules refuse unknown spellings
+// checkSkips reports each rule that lets a client avoid an access rule, or choose its key or cost, by the spelling of a request.
+func (f *findings) checkSkips(rules []ruleRole, cfg *Config) {
+	if !slices.ContainsFunc(rules, func(r ruleRole) bool { return r.guards }) {
+		return
 	}
 
-	honest := follow(rules, i, func(r *ruleRole) (may, must bool) {
-		if r == branch {
-			return applies, applies
-		}
-		return true, r.matchesAll()
-	}, nil)
-	evasive := follow(rules, i, branch.misspelled(!applies), nil)
-	sameSite := len(honest.destinations) == 0 ||
-		slices.ContainsFunc(evasive.destinations, func(to string) bool { return slices.Contains(honest.destinations, to) })
-
-	var skippedVars []string
-	for j := i + 1; j < len(rules); j++ {
-		guard := &rules[j]
-		if honest.runs[j] && !evasive.runs[j] && strings.HasPrefix(guard.Action, "addvar:") {
-			skippedVars = append(skippedVars, guard.setVars...)
+	c := newSkipCheck(rules, cfg)
+	complete := true
+	for i := range c.rules[:c.lastGuard+1] {
+		r := &c.rules[i]
+		if r.guards && r.Kind != KindIfNot { // a negated test already applies to unknown spellings
+			f.checkRawTest(r)
 		}
 
-		// Any upstream may serve a misspelled Host. An unconditional refusal, however, may only end the rules of one site.
-		refusesAll := guard.terminal && guard.matchesAll()
-		matters := sameSite || (branch.testsHost && !refusesAll)
-		if !guard.guards || !honest.runs[j] || !matters || !counts(guard) {
+		b := newBranch(r)
+		if b == nil || i == c.lastGuard {
 			continue
 		}
 
-		repeats := func(r ruleRole) bool {
-			return r.Action == guard.Action && (r.covers(guard.Rule) || r.Test == branch.Test)
+		c.work = max(c.work, 0) + workPerRule
+		e, guard := c.find(b)
+		switch {
+		case guard != nil && e.variation == variesQuery:
+			f.noticef(&r.Rule, "%s", b.describe(e, guard))
+		case guard != nil:
+			f.unsafef(&r.Rule, "%s", b.describe(e, guard))
+		case c.work <= 0 && complete:
+			complete = false
+			f.noticef(&r.Rule, "there are too many rules to check whether this one or a later one skips an access rule; "+
+				"start the patterns of jumps with ^ and a directory")
 		}
-		unguarded := follow(rules, i, branch.misspelled(!applies), func(r *ruleRole, _ bool) bool { return repeats(*r) })
-		missesVar := evasive.runs[j] && slices.ContainsFunc(guard.readVars, func(name string) bool { return slices.Contains(skippedVars, name) })
-		if missesVar || (unguarded.served && !slices.ContainsFunc(rules[:i], repeats)) {
+	}
+}
+
+// checkRawTest reports an access rule that tests text of which it covers only one encoding.
+func (f *findings) checkRawTest(r *ruleModel) {
+	const format = "a client can avoid the %s: rule at %s by encoding the %s differently; " +
+		"test the path with route, and a parameter with route-if and ${qs[NAME]}"
+
+	test := r.testedText()
+	anyQuery := r.Kind == KindMatch && (r.Test == ".+" || (r.Test != "/" && slices.Contains(matchAllPatterns, r.Test)))
+	switch testsQuery := strings.Contains(test, "QUERY_STRING"); {
+	case anyQuery:
+	case testsQuery && !r.terminal:
+		f.unsafef(&r.Rule, format, r.actionName(), r.Where, "query")
+	case testsQuery || r.namesOnlyQueries():
+		f.noticef(&r.Rule, format, r.actionName(), r.Where, "query")
+	case r.test == nil && strings.Contains(test, "REQUEST_URI"): // only a comparison with a constant also sees the normalized path
+		f.noticef(&r.Rule, format, r.actionName(), r.Where, "URI")
+	}
+}
+
+func newSkipCheck(rules []ruleRole, cfg *Config) *skipCheck {
+	c := &skipCheck{
+		cfg:         cfg,
+		rules:       make([]ruleModel, len(rules)),
+		labels:      map[string]int{},
+		firstSetter: map[string]int{},
+		hasScripts:  cfg.ServesScripts,
+		work:        initialWork,
+	}
+
+	handlerUpstreams := map[string]bool{}
+	for _, address := range cfg.Upstreams {
+		handlerUpstreams[upstreamAddress(address)] = true
+	}
+
+	blockStart := 0
+	for i := range rules {
+		c.rules[i] = newRuleModel(&rules[i], i)
+		r := &c.rules[i]
+		if handlerUpstreams[r.destination] {
+			r.destination = ""
+		}
+
+		r.blockStart = blockStart
+		if r.endsFlow {
+			blockStart = i + 1
+		}
+		c.add(r)
+	}
+
+	c.findDestinations()
+	return c
+}
+
+// add enters r into the indexes.
+func (c *skipCheck) add(r *ruleModel) {
+	if _, twice := c.labels[r.Test]; r.Kind == KindLabel && !twice {
+		c.labels[r.Test] = r.index
+	}
+
+	for _, name := range r.setVars {
+		_, seen := c.firstSetter[name]
+		switch {
+		case name != r.variable || baseVar(name) != nil:
+			c.firstSetter[name] = -1
+		case !seen:
+			c.firstSetter[name] = r.index
+		}
+	}
+
+	switch {
+	case r.guards && r.terminal && !r.matchesAll() && len(r.readVars) == 0:
+		c.denials.add(r.key(), r.index)
+	case r.guards || r.terminal || r.rewritesPath || r.variable != "":
+		c.steering.add(r.key(), r.index)
+	}
+
+	if r.guards || r.jumps() {
+		r.samples = r.pathSamples()
+		c.goals.add(r.prefix, r.index)
+	}
+	if r.guards {
+		c.lastGuard = r.index
+	}
+	if r.guards && len(r.scripts()) > 0 {
+		c.scriptGoals.add(r.prefix, r.index)
+	}
+	c.hasScripts = c.hasScripts || (r.dispatches && strings.Contains(r.actionName(), "cgi"))
+}
+
+// maxDestinations limits the destinations that are recorded for a rule.
+const maxDestinations = 8
+
+func (c *skipCheck) findDestinations() {
+	c.destinations = make([][]string, len(c.rules)+1)
+	c.destinations[len(c.rules)] = []string{""}
+	for i := len(c.rules) - 1; i >= 0; i-- {
+		r := &c.rules[i]
+		if !r.terminal {
+			c.destinations[i] = c.destinations[i+1]
+			continue
+		}
+
+		add := func(destinations ...string) {
+			for _, to := range destinations {
+				if len(c.destinations[i]) < maxDestinations && !slices.Contains(c.destinations[i], to) {
+					c.destinations[i] = append(c.destinations[i], to)
+				}
+			}
+		}
+		if r.serves() {
+			add(r.destination)
+		}
+		for _, target := range r.targets {
+			add(c.destinations[target]...)
+		}
+		if !r.matchesAll() {
+			add(c.destinations[i+1]...)
+		}
+	}
+}
+
+// find returns an evasion of b and the access rule that it avoids. guard is nil if it finds none.
+func (c *skipCheck) find(b *branch) (_ evasion, guard *ruleModel) {
+	search := func(goal *ruleModel, evasions []evasion) (evasion, *ruleModel) {
+		for i := 0; i < len(evasions) && c.work > 0; i++ {
+			if guard := c.try(b, &evasions[i], goal); guard != nil {
+				return evasions[i], guard
+			}
+		}
+		return evasion{}, nil
+	}
+
+	if c.hasScripts && !b.opaque {
+		if e, guard := search(nil, b.suffixEvasions([]string{"/x.php"})); guard != nil {
+			return e, guard
+		}
+		for _, goal := range c.goalsOf(b, &c.scriptGoals) {
+			if e, guard := search(goal, b.suffixEvasions(goal.scripts())); guard != nil {
+				return e, guard
+			}
+		}
+	}
+
+	// A finding about the query is only a notice, so it must not hide another.
+	var notice evasion
+	for _, goal := range slices.Insert(c.goalsOf(b, &c.goals), 0, nil) {
+		evasions := b.evasions(goal)
+		if goal != nil && len(goal.samples) == 0 { // its test does not suggest a path
+			evasions = b.evasions(nil)
+		}
+
+		e, avoided := search(goal, evasions)
+		switch {
+		case avoided != nil && (e.variation != variesQuery || b.opaque):
+			return e, avoided
+		case avoided != nil && guard == nil:
+			notice = e
+			guard = avoided
+		}
+	}
+	return notice, guard
+}
+
+// goalsOf returns the rules of x that follow b or its target, and may match its requests.
+func (c *skipCheck) goalsOf(b *branch, x *prefixIndex) (goals []*ruleModel) {
+	prefix := ""
+	if b.pattern != nil {
+		prefix = b.patternPrefix()
+	}
+
+	starts := append([]int{b.index + 1}, b.targets[:min(len(b.targets), 1)]...)
+	count := max(minGoals, goalsPerChain/len(c.rules))
+
+	var indexes []int
+	for _, list := range x.overlapping(prefix) {
+		for _, start := range starts {
+			at, _ := slices.BinarySearch(list, start)
+			indexes = append(indexes, list[at:min(at+count, len(list))]...)
+		}
+	}
+
+	slices.Sort(indexes)
+	for _, i := range slices.Compact(indexes) {
+		goals = append(goals, &c.rules[i])
+	}
+	return goals
+}
+
+// try returns the access rule that e avoids, or nil.
+func (c *skipCheck) try(b *branch, e *evasion, goal *ruleModel) *ruleModel {
+	t := trial{skipCheck: c, evasion: e, branch: b, start: b.index, goal: goal}
+	if guard, _ := t.avoidedRule(); guard == nil {
+		return nil
+	}
+
+	// Earlier rules may refuse the spelling, or repeat the access rule. Only other requests may get to the branch from the first
+	// rule, for example those of one client address.
+	t.thorough = true
+	for _, t.start = range []int{0, b.blockStart, b.index} {
+		if guard, arrives := t.avoidedRule(); arrives {
 			return guard
 		}
 	}
 	return nil
 }
 
-// misspelled returns a matcher of requests that were meant for r, but have another spelling. applies says whether r applies to
-// them. They match no other test of the Host, and no pattern for another directory.
-func (r *ruleRole) misspelled(applies bool) matcher {
-	return func(other *ruleRole) (may, must bool) {
-		otherDirectory := !strings.HasPrefix(r.prefix, other.prefix) && !strings.HasPrefix(other.prefix, r.prefix)
-		switch {
-		case other == r:
-			return applies, applies
-		case other.guards && other.Kind != KindIfNot: // its test covers every spelling
-		case otherDirectory || (r.testsHost && other.testsHost):
-			return other.Kind == KindIfNot, other.Kind == KindIfNot
+// describe returns the message for an evasion, with a safe form of the rule.
+func (b *branch) describe(e evasion, guard *ruleModel) string {
+	const (
+		anyPath     = `let it match every spelling, as in (?i)^/admin`
+		anyHost     = `let it match every spelling, as in (?i)^a\.test\.?(:\d*)?$`
+		exactPath   = `; if the application distinguishes case and a final slash, start the pattern with (?-i)`
+		noScript    = `exempt no script, as in ^(?!.*\.php/).*\.css$ last:`
+		otherFields = `jump only on the address, the method or a header`
+	)
+
+	how := fmt.Sprintf("the path differently, as in %q for %q", e.spelled.uri, e.plain.uri)
+	remedy := anyPath
+	isException := b.test != nil && exceptionList.MatchString(b.test.String())
+	switch {
+	case e.variation == variesQuery:
+		how = "the query differently"
+		remedy = otherFields + ", or on ${qs[NAME]}"
+	case e.variation == variesUnknown:
+		how = "the path or the Host differently"
+		remedy = otherFields
+	case e.variation == variesHost:
+		how = fmt.Sprintf("the Host differently, as in %q for %q", e.spelled.host, e.plain.host)
+		remedy = anyHost
+	case e.variation == variesSuffix || (isException && scriptName.MatchString(e.plain.path)):
+		remedy = noScript
+		if strings.HasSuffix(e.plain.path, ".cgi") {
+			remedy = strings.Replace(noScript, "php", "(php|cgi)", 1)
 		}
-		return true, other.matchesAll()
+	case b.readsURI:
+		remedy = "test the path instead of the URI, and " + anyPath
+	case e.variation == variesPath && b.subject.readsOnly("PATH_INFO") && b.test != nil:
+		remedy = anyPath + exactPath
 	}
-}
 
-// exemptsScriptOf reports whether a client can make r match by appending a PATH_INFO to a script that the rule login protects.
-func (r *ruleRole) exemptsScriptOf(login *ruleRole) bool {
-	if !login.isLogin() {
-		return false
+	first := "put the test in the access rule itself, or " + remedy
+	switch {
+	case b.guards:
+		first = "move the stricter login above this one, or " + remedy
+	case e.plain.applies == e.spelled.applies: // the value of a variable differs
+		first = "use the request's own variable, such as ${HTTP_HOST} or ${qs[NAME]}, in the access rule itself or in its limit"
 	}
-
-	for _, script := range login.examples(nil) {
-		if strings.HasSuffix(script, "/") {
-			script += "index"
-		}
-		if !strings.Contains(script, ".") {
-			script += ".php"
-		}
-
-		if protected, _ := login.matches(sample{script, script}); !protected || r.mustMatch(script) {
-			continue
-		}
-
-		for _, suffix := range r.examples(nil) {
-			if strings.HasPrefix(suffix, "/.") {
-				suffix = "/x" + suffix[1:]
-			}
-			if r.mustMatch(script + suffix) {
-				return true
-			}
-		}
-	}
-	return false
+	return fmt.Sprintf("a client can avoid the %s: rule at %s by spelling %s; %s", guard.actionName(), guard.Where, how, first)
 }

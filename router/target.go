@@ -63,12 +63,13 @@ func (r *Request) UpstreamTarget() (string, error) {
 	return path + "?" + query, nil
 }
 
-// NoticeDroppedQuery gives a notice if the template of an explicit request target takes the path from the request, but no query.
-func (s *RuleScope) NoticeDroppedQuery(target string) {
+// CheckDroppedQuery reports the template of an explicit request target if it takes the path from the request, but no query.
+func (s *RuleScope) CheckDroppedQuery(target string) {
 	capturesQuery := s.rule.Subject == "uri" || strings.Contains(s.rule.Test, "REQUEST_URI")
 	usesPath := strings.Contains(target, "PATH_INFO") || (groupReference.MatchString(target) && !capturesQuery)
 	if usesPath && !strings.Contains(target, "?") && !strings.Contains(target, "REQUEST_URI") {
-		s.Noticef("%s: the target %s drops the query of the request; to keep it, write %[2]s?${QUERY_STRING}", s.Name, target)
+		s.Mistakef("%s: the target %s drops the query of the request; to keep it, write %[2]s?${QUERY_STRING}, and to drop it, %[2]s?",
+			s.Name, target)
 	}
 }
 

@@ -86,8 +86,8 @@ func TestParseLeadingInt(t *testing.T) {
 func TestParseArgs(t *testing.T) {
 	s := &RuleScope{Name: "cacheinc"}
 	keys, err := s.ParseArgs(`key=a\,b,value=x=y,expires=,strange=1,noequals,,key=later`, "key", "value", "expires")
-	if err != nil || len(keys) != 3 || keys["key"] != "later" || keys["value"] != "x=y" || len(s.notices) != 2 {
-		t.Errorf("Keys = %q, %v with notices %q", keys, err, s.notices)
+	if err != nil || len(keys) != 3 || keys["key"] != "later" || keys["value"] != "x=y" || len(s.unsafe) != 2 {
+		t.Errorf("Keys = %q, %v with the errors %q", keys, err, s.unsafe)
 	}
 	if _, err = s.ParseArgs("expire=3", "key", "expires"); err == nil || !strings.Contains(err.Error(), "did you mean expires=?") {
 		t.Errorf("Keys(expire=3) = %v, want expires= to be suggested", err)

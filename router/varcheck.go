@@ -1,6 +1,8 @@
 package router
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -12,14 +14,21 @@ import (
 // nothing, so a rule that tests one silently never matches.
 type varUsage struct {
 	reads []varRead // only variables that requests do not supply
-	set   []string
+	set   []string  // without duplicates
+	isSet map[string]bool
+
+	guardsEnd int // the index of the rule after the last access rule
 }
 
 // varRead is one use of a variable. rule is the position and option of the rule.
-type varRead struct{ name, rule string }
+type varRead struct {
+	name, rule string
+	index      int  // of the rule in its chain
+	decides    bool // the rule is an access rule, or a jump that may skip one, and is not in a [uwsgi] section
+}
 
 // DeclareVar records that the rule being compiled may set the named variables. An action that calls Request.AddVar
-// declares its variables, so that rules which read them get no notice.
+// declares its variables, so that rules which read them are not reported.
 func (s *RuleScope) DeclareVar(names ...string) { s.setVars = append(s.setVars, names...) }
 
 // DeclaredEarlier reports whether a rule that can run before this one has declared the variable.
@@ -34,32 +43,63 @@ func (s *RuleScope) UndeclaredVars() []string {
 func (s *RuleScope) UsesGroups() bool { return s.groups }
 
 func (u *varUsage) record(s *RuleScope, rule string) {
-	u.set = append(u.set, s.setVars...)
+	if u.isSet == nil {
+		u.isSet = map[string]bool{}
+	}
+	for _, name := range s.setVars {
+		if !u.isSet[name] {
+			u.isSet[name] = true
+			u.set = append(u.set, name)
+		}
+	}
+
+	if s.guards && s.BeforeHandler() {
+		u.guardsEnd = s.index + 1
+	}
+
+	decides := (s.guards || s.rule.jumps()) && s.BeforeHandler() && !s.rule.UWSGI
 	for i, name := range s.readVars {
 		if !slices.Contains(s.readVars[:i], name) {
-			u.reads = append(u.reads, varRead{name, rule})
+			u.reads = append(u.reads, varRead{name, rule, s.index, decides})
 		}
 	}
 }
 
-// notices returns a notice for each use of a variable that neither a rule nor cfg sets.
-func (u *varUsage) notices(cfg Config) (notices []string) {
-	known := slices.Concat(u.set, requestVars, cfg.SuppliedVars)
+// maxSuggestions limits the searches for a similar name, each of which reads all names.
+const maxSuggestions = 20
+
+// checkVars reports each use of a variable that neither a rule nor cfg sets. It is unsafe if it decides access, unless a reverse
+// proxy may send the variable.
+func (rt *Router) checkVars(cfg *Config) {
+	u := &rt.varUsage
+	supplied := slices.Concat(requestVars, cfg.SuppliedVars)
 	for _, v := range cfg.DefaultVars {
-		known = append(known, v[0])
+		supplied = append(supplied, v[0])
 	}
 
 	for _, c := range cfg.groupHeaderOptions().collect {
-		known = append(known, c.name)
+		supplied = append(supplied, c.name)
 	}
 
+	reported := 0
 	for _, read := range u.reads {
-		if !slices.Contains(known, read.name) {
-			notices = append(notices, fmt.Sprintf("%s: no rule sets the variable %q and no request supplies it, so it is always empty%s",
-				read.rule, read.name, suggestVar(read.name, known)))
+		if u.isSet[read.name] || slices.Contains(supplied, read.name) {
+			continue
 		}
+
+		reported++
+		remedy := ""
+		if reported <= maxSuggestions {
+			remedy = suggestVar(read.name, slices.Concat(u.set, supplied))
+		}
+
+		text := fmt.Sprintf("%s: no rule sets the variable %q and no request supplies it, so it is always empty", read.rule, read.name)
+		if read.decides && read.index < u.guardsEnd && len(cfg.SuppliedVars) == 0 {
+			rt.unsafe = append(rt.unsafe, errors.New(text+cmp.Or(remedy, "; correct its name, or set it in an earlier rule")))
+			continue
+		}
+		rt.notices = append(rt.notices, text+remedy)
 	}
-	return notices
 }
 
 // suggestVar returns a "did you mean" suffix with the variable nearest to name, or "" if none is near.

@@ -104,9 +104,11 @@ route = ^/http10 http:UP
 }
 
 func TestCheckShowsRightFormOfProxyRule(t *testing.T) {
-	c := harness.NewCluster(t, 1, "[cohort]\nhttp-socket = 127.0.0.1:8080\nroute = ^/foo/(.*) proxy:example.org:443,,/$1\n", nil)
-	c.ExpectCommand(0, "write /$1?${QUERY_STRING}", "check", c.File)
+	c := harness.NewCluster(t, 1, "[cohort]\nhttp-socket = 127.0.0.1:8080\nroute = ^/foo/(.*) proxy:example.org:443,,/$1?\n", nil)
 	c.ExpectCommand(0, "write proxy:https://example.org", "check", c.File)
+
+	harness.WriteFile(t, c.File, "[cohort]\nroute = ^/foo/(.*) proxy:example.org:80,,/$1\n")
+	c.ExpectCommand(2, "write /$1?${QUERY_STRING}", "check", c.File)
 
 	harness.WriteFile(t, c.File, "[cohort]\nroute-run = proxy:example.org:80/a\n")
 	c.ExpectCommand(2, "write proxy:HOST:PORT,,/PATH", "check", c.File)

@@ -144,6 +144,7 @@ func (p *alarmParser) setAlarm(e entry) error {
 		p.notice(e.position, "%s: %s will not be delivered: %s", e.key, spec.Name, reason)
 	}
 
+	p.checkAlarmPassword(e)
 	p.config.Alarm.Alarms = append(p.config.Alarm.Alarms, spec)
 	return nil
 }

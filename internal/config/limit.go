@@ -71,6 +71,7 @@ func (p *limitParser) setLimit(e entry) error {
 	if slices.ContainsFunc(p.config.Limits, func(other limiter.Definition) bool { return other.Name == d.Name }) {
 		return fmt.Errorf("limit %q is already defined", d.Name)
 	}
+	p.checkLimitKey(e, &d)
 	d.Where = e.position.String()
 	p.definedAt[d.Name] = e.position
 	p.config.Limits = append(p.config.Limits, d)

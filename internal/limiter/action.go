@@ -135,9 +135,6 @@ func (p *Policy) Action(args string, s *router.RuleScope) (router.Action, error)
 	}
 
 	s.DeclareLimit()
-	if where := s.UnreachableAfter(); where != "" {
-		s.Noticef("limit:%s never runs, because no request gets past the rule at %s; move it before that rule", args, where)
-	}
 
 	if i := slices.IndexFunc(limits, (*limit).needsQuorum); i >= 0 && s.IsUnconditional() {
 		p.gatingLimit = cmp.Or(p.gatingLimit, limits[i].Name)

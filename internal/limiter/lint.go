@@ -12,7 +12,6 @@ import (
 var (
 	variablePattern  = regexp.MustCompile(`\$\{[^{}$]*\}`)
 	malformedPattern = regexp.MustCompile(`\$[A-Za-z_{][\w-]*`)
-	bareNamePattern  = regexp.MustCompile(`(?i:\bhttp_\w+|\bremote_\w+|\bx-[\w-]+|\b(cookie|qs)\[[^]]*\])|\b[A-Z]+_[A-Z_]+\b`)
 	hyphenPattern    = regexp.MustCompile(`[{\[](HTTP_\w*-[\w-]*)`)
 	forgeablePattern = regexp.MustCompile(`[{\[](HTTP_(X[_-]FORWARDED[_-]FOR|X[_-]REAL[_-]IP|FORWARDED|` +
 		`CF[_-]CONNECTING[_-]IP|TRUE[_-]CLIENT[_-]IP))[}\]]`)
@@ -37,11 +36,6 @@ func checkTemplate(template string) error {
 
 // Notices returns warnings about a valid definition, with its plans, that is unlikely to do what its author meant.
 func (d *Definition) Notices() (notices []string) {
-	if name := bareNamePattern.FindString(literalText(d.Key)); name != "" {
-		notices = append(notices, fmt.Sprintf("key: %q is constant text, the same for all clients; "+
-			"write a variable as in ${HTTP_X_API_KEY}", name))
-	}
-
 	if m := hyphenPattern.FindStringSubmatch(d.Key + d.CostFrom + d.PlanFrom); m != nil {
 		notices = append(notices, fmt.Sprintf("variable names have underscores, not hyphens; write %s", strings.ReplaceAll(m[1], "-", "_")))
 	}

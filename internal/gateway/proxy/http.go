@@ -50,7 +50,7 @@ func (p *Proxy) httpAction(mode httpMode) router.ActionBuilder {
 		if name, port, _ := net.SplitHostPort(parts[0]); name != "" && port == "443" {
 			s.Noticef("%s: sends plain HTTP to port 443; for TLS, write %[1]s:https://%s", s.Name, strings.TrimSuffix(parts[0], ":443"))
 		}
-		s.NoticeDroppedQuery(parts[2])
+		s.CheckDroppedQuery(parts[2])
 
 		host := s.ParseTemplate(parts[1])
 		expandTarget := s.ParseTargetTemplate(parts[2])

@@ -198,7 +198,7 @@ func TestRulesTestResourceInOrderWithUserThatTheySaw(t *testing.T) {
 	wantOutcomes(t, deny+"route = ^/page$ rewrite:/doc/\n"+phpPool, map[string]string{"/page": "ran /doc/index.php"})
 }
 
-func TestExemptionBySuffixAboveLoginGetsNoticeWhereScriptsAreServed(t *testing.T) {
+func TestExemptionBySuffixAboveLoginIsUnsafeWhereScriptsAreServed(t *testing.T) {
 	const suffix, login = "route = \\.css$ last:\n", "route = ^/admin basicauth:r,ann:pw\n"
 	for lines, want := range map[string]bool{
 		suffix + login + phpPool:                               true,
@@ -210,9 +210,9 @@ func TestExemptionBySuffixAboveLoginGetsNoticeWhereScriptsAreServed(t *testing.T
 		"route = ^/admin/open/ last:\n" + login + phpPool:      false,
 	} {
 		t.Run("", func(t *testing.T) {
-			notices := strings.Join(newResolvingSite(t, lines).current.Load().notices, "\n")
-			if got := strings.Contains(notices, "a client can avoid"); got != want {
-				t.Errorf("notices = %q, with\n%s", notices, lines)
+			unsafe := newResolvingSite(t, lines).Unsafe()
+			if got := len(unsafe) > 0; got != want {
+				t.Errorf("Unsafe() = %q, with\n%s", unsafe, lines)
 			}
 		})
 	}

@@ -51,7 +51,7 @@ func TestRuleWithoutCacheExplainsHowToDefineOne(t *testing.T) {
 }
 
 func TestUnknownCacheAndKeyProduceNotices(t *testing.T) {
-	rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: "cache:key=k,name=nosuch,strange=1", Where: "app.ini:7"}}
+	rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: "cache:key=k,name=nosuch,strange=1", Where: "app.ini:7", UWSGI: true}}
 	rt, err := router.Compile(rules, router.Builtins().With(Registry(nil, []Spec{{Name: "c"}})), discardLogger)
 	if err != nil {
 		t.Fatal(err)
