@@ -52,7 +52,7 @@ func TestLogFormat(t *testing.T) {
 
 // X-Forwarded-For is logged as the client address only with log-x-forwarded-for.
 func TestAccessLogUsesForwardedForOnlyIfEnabled(t *testing.T) {
-	for only, want := range map[LogFilter]string{{}: "line=192.0.2.1", {UseForwardedFor: true}: "line=198.51.100.7"} {
+	for only, want := range map[LogFilter]string{{}: "line=10.0.0.1", {UseForwardedFor: true}: "line=198.51.100.7"} {
 		var log strings.Builder
 		rt, err := New(nil, Config{LogFormat: "%(addr)", LogFilter: only}, Builtins(), slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
@@ -60,6 +60,7 @@ func TestAccessLogUsesForwardedForOnlyIfEnabled(t *testing.T) {
 		}
 
 		req := httptest.NewRequest("GET", "/", nil)
+		req.RemoteAddr = "10.0.0.1:1"
 		req.Header.Set("X-Forwarded-For", "198.51.100.7")
 		rt.ServeHTTP(httptest.NewRecorder(), req)
 		if !strings.Contains(log.String(), want) {

@@ -12,13 +12,24 @@ import (
 //
 // HTTP.RemoteAddr remains the peer of the connection, because authentication uses it to identify the connection and to
 // decide whether that is local.
-func (r *Request) resolveClient() {
-	r.peer, _ = r.Var("REMOTE_ADDR")
-	if r.router.implicitNone {
-		r.warnOfUnlistedProxy()
+func (r *Request) resolveClient(fromWebServer bool) {
+	peer, _ := r.Var("REMOTE_ADDR")
+	configured := r.router.proxies.Enabled()
+	trustsInternal := !configured && !r.router.implicitNone
+	if trustsInternal && forwarded.IsInternal(peer) {
+		return // probably a proxy; see Config.TrustNoneByDefault
 	}
 
-	r.client = r.router.proxies.Sanitize(r.HTTP, r.peer, r.IsHTTPS())
+	// nginx's real_ip module hides a load balancer that terminates TLS. Without its header, the application may redirect to HTTPS
+	// forever. A client that forges the header affects only its own request.
+	https := r.IsHTTPS() || (trustsInternal && fromWebServer && r.claimsHTTPS())
+
+	r.peer = peer
+	if !configured {
+		r.warnOfUnlistedProxy(https)
+	}
+
+	r.client = r.router.proxies.Sanitize(r.HTTP, r.peer, https)
 	if r.client != "" {
 		r.AddVar("REMOTE_ADDR", r.client)
 		r.AddVar("REMOTE_PORT", "0") // the peer's port is not the client's
@@ -27,7 +38,7 @@ func (r *Request) resolveClient() {
 
 // warnOfUnlistedProxy logs the headers that suggest that the peer is the operator's proxy. It must run before they are
 // sanitized. Any client can send them, so each is logged only once by a Router and its successors.
-func (r *Request) warnOfUnlistedProxy() {
+func (r *Request) warnOfUnlistedProxy(https bool) {
 	const advice = "if this peer is your proxy, add it to trusted-proxies"
 	rt := r.router
 	h := r.HTTP.Header
@@ -37,11 +48,15 @@ func (r *Request) warnOfUnlistedProxy() {
 		rt.log.Warn("ignoring X-Forwarded-For; "+advice, "peer", r.peer)
 	}
 
-	proto := h["X-Forwarded-Proto"]
-	losesHTTPS := len(proto) > 0 && strings.EqualFold(proto[0], "https") && !r.IsHTTPS()
+	losesHTTPS := r.claimsHTTPS() && !https
 	if losesHTTPS && rt.warnedForwardedProto.CompareAndSwap(false, true) {
 		rt.log.Warn("ignoring X-Forwarded-Proto: https; "+advice, "peer", r.peer)
 	}
+}
+
+func (r *Request) claimsHTTPS() bool {
+	proto := r.HTTP.Header["X-Forwarded-Proto"]
+	return len(proto) > 0 && strings.EqualFold(proto[0], "https")
 }
 
 // IsHTTPS reports whether the request arrived over TLS, or the variable HTTPS is "on".

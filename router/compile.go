@@ -128,6 +128,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry, cf
 			c.published = append(c.published, publishedValue{i, s.passes, s.published})
 		}
 
+		rt.siteUsage.record(s)
 		rt.closers = append(rt.closers, s.closers...)
 		rt.secretFiles = append(rt.secretFiles, s.secretFiles...)
 		rt.strippedHeaders = append(rt.strippedHeaders, s.strippedHeaders...)
@@ -172,6 +173,7 @@ type RuleScope struct {
 	unsafe          []string
 	closers         []func()
 	secretFiles     []string
+	pages           []cachedPage
 	errs            []error
 	earlierVars     []string // the setVars of the rules that were compiled before
 	published       any

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/internal/sys/nat64"
 	"github.com/cohortd/cohort/router/internal/pcre"
 )
 
@@ -155,10 +156,10 @@ func (f ipFamily) inNetwork(args string, s *RuleScope) (Condition, error) {
 }
 
 // networkContains reports whether address is in network. It also treats ::ffff:10.0.0.1 as 10.0.0.1, because reverse
-// proxies may send IPv4-mapped addresses.
+// proxies may send IPv4-mapped addresses, and a global NAT64 address as its IPv4 address.
 func networkContains(address string, network netip.Prefix) bool {
 	addr, err := netip.ParseAddr(address)
-	return err == nil && (network.Contains(addr.WithZone("")) || network.Contains(addr.Unmap()))
+	return err == nil && (network.Contains(addr.WithZone("")) || network.Contains(nat64.Unmap(addr.Unmap())))
 }
 
 func (f ipFamily) network(text string) (netip.Prefix, error) {

@@ -43,7 +43,7 @@ type Config struct {
 	TrustedProxies forwarded.Proxies // peers whose forwarding headers set REMOTE_ADDR
 
 	// TrustNoneByDefault makes the zero TrustedProxies act like "none", with warnings about peers that seem to be proxies.
-	// Otherwise the zero TrustedProxies leaves forwarding headers unchanged.
+	// Otherwise the zero TrustedProxies leaves the forwarding headers of loopback, private and Unix socket peers unchanged.
 	TrustNoneByDefault bool
 
 	// ServesOriginalPath says that a handler, such as that of static files, ignores rewrites. It only affects the checks.
@@ -60,6 +60,9 @@ type Config struct {
 
 	// ServesSite says that the handler has a site of its own, such as an upstream, besides its static maps. It only affects the checks.
 	ServesSite bool
+
+	// HasSNI says that the listeners have certificates for particular hosts. It only affects the checks.
+	HasSNI bool
 
 	Predecessor *Router // a router with the same Metrics, whose counters and metric values the new one shares; may be nil
 }
@@ -195,6 +198,7 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 	rt.implicitNone = cfg.TrustNoneByDefault && !cfg.TrustedProxies.Enabled()
 	rt.checkVars(&cfg)
 	rt.exportCert = cfg.ExportCert
+	rt.unsafe = append(rt.unsafe, rt.siteUsage.sharedPageErrors(cfg.HasSNI)...)
 	rt.harakiri = cfg.Harakiri
 	rt.backtraceDepth = cfg.BacktraceDepth
 	if cfg.LogRegistry {

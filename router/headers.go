@@ -31,6 +31,11 @@ func addHeader(args string, s *RuleScope) (Action, error) {
 	}, nil
 }
 
+// isClearedHeader reports whether a variable that a rule has set removes a request header. The Host cannot be removed.
+func isClearedHeader(name, value string) bool {
+	return value == "" && strings.HasPrefix(name, "HTTP_") && name != "HTTP_HOST"
+}
+
 // isToken reports whether name is a valid header name (RFC 9110, section 5.6.2).
 func isToken(name string) bool { return httpguts.ValidHeaderFieldName(name) }
 

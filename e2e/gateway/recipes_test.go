@@ -357,9 +357,8 @@ func compareHeaders(p *proxyPair) {
 		"X-Debug:\r\nX-Debug: 1\r\n",
 	} {
 		cohort, nginx := p.expect(proxyRequest{target: encodedTarget, header: header}, want, want)
-		before, after, cleared := strings.Cut(cohort.headers, " X-Debug=[]")
-		if cleared != strings.Contains(header, "X-Debug") || before+after != nginx.headers {
-			p.t.Errorf("%q: only a cleared X-Debug may differ:\ncohort: %s\nnginx:  %s", header, cohort.headers, nginx.headers)
+		if cohort.headers != nginx.headers {
+			p.t.Errorf("%q: the headers differ:\ncohort: %s\nnginx:  %s", header, cohort.headers, nginx.headers)
 		}
 	}
 }

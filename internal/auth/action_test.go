@@ -129,6 +129,7 @@ func TestClientIdentityHeadersAreRemoved(t *testing.T) {
 	ask := func(registry router.Registry, action string) string {
 		s := newTestRouter(t, registry, action, "addvar:X=${HTTP_REMOTE_USER}${HTTP_X_FORWARDED_USER}${HTTP_REMOTE_GROUPS}", "addvar:REMOTE_USER=${X}")
 		req := httptest.NewRequest("GET", "/", nil)
+		req.RemoteAddr = "10.0.0.1:1" // a public peer loses X-Forwarded-User in any case
 		req.Header = http.Header{}
 		for _, name := range []string{"Remote-User", "REMOTE_USER", "remote_user", "X-Forwarded-User", "x_forwarded-USER", "Remote-Groups", "Remote_groups"} {
 			req.Header[name] = []string{"root"}

@@ -13,6 +13,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/cohortd/cohort/internal/suggest"
+	"github.com/cohortd/cohort/internal/sys/nat64"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -235,6 +236,8 @@ func clientNetwork(remote string) string {
 		return remote // an IPv4 address has only one textual form
 	case addr.Is4In6():
 		return addr.Unmap().String()
+	case nat64.Unmap(addr).Is4():
+		return nat64.Unmap(addr).String()
 	}
 	net, _ := addr.Prefix(64) // cannot fail for an IPv6 address
 	return net.String()

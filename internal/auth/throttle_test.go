@@ -126,6 +126,7 @@ func TestThrottleDelaysUserWithoutLockout(t *testing.T) {
 func TestClientNetwork(t *testing.T) {
 	for addr, want := range map[string]string{
 		"10.0.0.1": "10.0.0.1", "::ffff:10.0.0.1": "10.0.0.1", "2001:db8:1:2:3::4": "2001:db8:1:2::/64", "fe80::1%eth0": "fe80::/64",
+		"64:ff9b::192.0.2.1": "192.0.2.1", "64:ff9b::127.0.0.1": "64:ff9b::/64",
 		"unix:": "", "": "", "host": "", "127.0.0.1": "", "127.1.2.3": "", "::1": "", "::ffff:127.0.0.1": "",
 	} {
 		if got := clientNetwork(addr); got != want {

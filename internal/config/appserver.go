@@ -293,7 +293,7 @@ func (p *appServerParser) finish(d *daemonParser) {
 	a.SocketTimeout = cmp.Or(c.Gateway.SocketTimeout, gateway.DefaultSocketTimeout)
 	for _, s := range c.Options {
 		if s.Name == "cache2" {
-			a.Caches = append(a.Caches, s.Value)
+			a.Caches = append(a.Caches, s.value)
 		}
 	}
 

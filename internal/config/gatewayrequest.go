@@ -18,7 +18,8 @@ func (p *gatewayParser) requestOptions() []option {
 				"HTTP client's address (REMOTE_ADDR) is taken from X-Forwarded-For. On any other connection, cohort replaces or removes " +
 				"forwarding headers such as X-Forwarded-For, so that they cannot be forged. The word \"unix\" trusts connections on Unix " +
 				"sockets, and \"none\" trusts no connection. Files written for the application server uWSGI have a [uwsgi] section. " +
-				"With such a section and without this option, no proxy is trusted, but forwarding headers reach upstreams unchanged",
+				"With such a section and without this option, no proxy is trusted, but the forwarding headers of loopback, private " +
+				"and Unix socket peers reach upstreams unchanged",
 			kind:        kindList,
 			policy:      true,
 			defaultText: "none",
@@ -153,7 +154,7 @@ func (p *gatewayParser) setTrustedProxies(e entry) error {
 	return err
 }
 
-// passesForwardingHeaders reports whether upstreams receive the forwarding headers of every peer unchanged, as in uWSGI.
+// passesForwardingHeaders reports whether upstreams receive the forwarding headers of internal peers unchanged, as in uWSGI.
 func (c *Config) passesForwardingHeaders() bool {
 	return !c.Router.TrustNoneByDefault && !c.Router.TrustedProxies.Enabled()
 }

@@ -154,7 +154,7 @@ func (p *ruleParser) responseOptions() []option {
 		{
 			name: "log-x-forwarded-for",
 			help: "log X-Forwarded-For as the HTTP client's address. This is for a configuration that has a [uwsgi] section and no " +
-				"trusted-proxies, and an HTTP client can then forge the address. In other configurations, trusted-proxies decides " +
+				"trusted-proxies, and counts only for loopback and private peers. In other configurations, trusted-proxies decides " +
 				"whether the header counts",
 			group: groupRules,
 			kind:  kindBool,

@@ -22,6 +22,7 @@ type Setting struct {
 // recordSettings stores the effective options in Config.Options. Placeholders, unknown keys and no-op options are
 // omitted.
 func (ld *loader) recordSettings(entries []entry) {
+	secrets := ld.secretPlaceholders(entries)
 	for _, e := range entries {
 		o, isOption := ld.options[e.key]
 		if ld.parsers.appServer.passes(e.key) {
@@ -32,7 +33,7 @@ func (ld *loader) recordSettings(entries []entry) {
 			continue
 		}
 		ld.config.Options = append(ld.config.Options, Setting{
-			Name: o.name, Value: o.maskedValue(e.value), File: e.File, Line: e.Line, From: ld.input.IncludeChain(e.File),
+			Name: o.name, Value: o.shownValue(e, secrets), File: e.File, Line: e.Line, From: ld.input.IncludeChain(e.File),
 			value: e.value, section: e.section, policy: o.inPolicy(e.value),
 		})
 	}

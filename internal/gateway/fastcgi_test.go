@@ -44,3 +44,28 @@ func TestFastCGIStderrIsLoggedAsOutputOfScript(t *testing.T) {
 		}
 	}
 }
+
+func TestFastCGIExitStatusMarksResponseAsFailed(t *testing.T) {
+	for _, status := range []byte{0, 1} {
+		response := fastcgi.AppendRecord(nil, fastcgi.Stdout, []byte("Content-Type: text/html\r\n\r\npage"))
+		response = fastcgi.AppendRecord(response, fastcgi.EndRequest, []byte{0, 0, 0, status, 0, 0, 0, 0})
+
+		log := slog.New(slog.DiscardHandler)
+		h, err := NewHandlers(Config{}, log)
+		must(t, err)
+		failed := false
+		registry := h.current.Load().Registry().With(router.Registry{Actions: map[string]router.ActionBuilder{
+			"observe": func(string, *router.RuleScope) (router.Action, error) {
+				return func(r *router.Request) router.Verdict {
+					failed = r.MarkedFailed()
+					return router.Next
+				}, nil
+			},
+		}})
+
+		site := gatewaytest.NewRouter(t, registry, router.Config{}, log, "route-run = fcgi:"+cannedUpstream(t, string(response)), "final-route-run = observe:")
+		if got := gatewaytest.Do(site, "GET", "/a.php"); got.Body.String() != "page" || failed != (status != 0) {
+			t.Errorf("exit status %d: response %q, marked as failed: %t", status, got.Body, failed)
+		}
+	}
+}

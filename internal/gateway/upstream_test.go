@@ -160,11 +160,12 @@ func TestTrailersAreForwardedInBothDirections(t *testing.T) {
 		})
 
 		cfg := Config{HTTPTo: []proxy.UpstreamConfig{{Target: scheme + "://127.0.0.1:1"}, {Target: url}}}
-		client, gateways := startBoth(t, cfg, "route-run = addvar:HTTP_X_ROLE=guest", "route-run = delheader:x-secret")
+		client, gateways := startBoth(t, cfg, "route-run = addvar:HTTP_X_ROLE=guest", "route-run = addvar:HTTP_X_DEBUG=", "route-run = delheader:x-secret")
 		for _, gateway := range gateways {
 			for _, path := range []string{"/announced", "/unannounced"} {
 				req, _ := http.NewRequest("POST", gateway+path, io.MultiReader(strings.NewReader("abc")))
 				req.Trailer = http.Header{"X-Sum": {"1"}, "Remote-User": {"root"}, "X-Forwarded-Host": {"h"}, "X-Role": {"admin"}, "X_role": {"admin"}}
+				req.Trailer.Set("X-Debug", "1")
 				resp, err := client.Do(req)
 				must(t, err)
 				_, announced := resp.Trailer["Grpc-Status"]

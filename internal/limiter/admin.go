@@ -32,8 +32,9 @@ func (lim *limit) resolve(key api.LimitKey) (identity, netip.Addr, error) {
 
 	if key.Address || lim.Key == "" {
 		p, ok := parsePrefix(key.Key)
-		switch id := lim.addressIdentity(p.Addr(), key.Key); {
-		case ok && p.Bits() < id.prefix.Bits():
+		id := lim.addressIdentity(p.Addr(), key.Key)
+		switch hostBits := id.prefix.Addr().BitLen() - id.prefix.Bits(); { // the identity of a NAT64 address is shorter than p
+		case ok && p.Addr().BitLen()-p.Bits() > hostBits:
 			return identity{}, netip.Addr{}, fmt.Errorf("%w: %s covers more than one client of limit %s", ErrInvalid, p, lim.Name)
 		case ok, key.Key == "unix:": // REMOTE_ADDR of all clients on Unix sockets
 			return id, p.Addr(), nil

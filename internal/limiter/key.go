@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
+	"github.com/cohortd/cohort/internal/sys/nat64"
 	"github.com/cohortd/cohort/router"
 	"github.com/cohortd/cohort/router/hostheader"
 )
@@ -54,6 +55,8 @@ func (d *Definition) addressIdentity(addr netip.Addr, text string) identity {
 	if !addr.IsValid() {
 		return identity{namespace: peerNamespace, text: text}
 	}
+
+	addr = nat64.Unmap(addr)
 	bits := 32
 	if addr.Is6() {
 		bits = d.IPv6Prefix
@@ -87,7 +90,7 @@ func (p *Policy) TokenKeyNotices() (notices []string) {
 
 func (d *Definition) exempts(addr netip.Addr) bool {
 	for _, p := range d.Exempt {
-		if p.Contains(addr) {
+		if p.Contains(addr) || p.Contains(nat64.Unmap(addr)) {
 			return true
 		}
 	}

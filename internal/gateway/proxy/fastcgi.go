@@ -24,13 +24,21 @@ func fastCGIBody(w io.Writer) io.WriteCloser { return fastcgi.BodyWriter{W: w} }
 // one would occupy an upstream worker, and php-fpm may have only a few.
 func (p *Proxy) forwardFastCGI(r *router.Request, to endpoint) error {
 	encode := func(int64) ([]byte, error) { return fastcgi.AppendRequest(nil, false, p.FastCGIParams(r)) }
-	return p.forwardScript(r, to, encode, func(rt *roundTrip, header []byte, payload *spool.Payload) (*bufio.Reader, error) {
+	var response fastcgi.ResponseReader
+	err := p.forwardScript(r, to, encode, func(rt *roundTrip, header []byte, payload *spool.Payload) (*bufio.Reader, error) {
 		err := rt.send(header, payload, fastCGIBody)
 		uri := r.HTTP.RequestURI // another goroutine may read the response
-		return bufio.NewReader(&fastcgi.ResponseReader{R: rt.in, Errors: func(line []byte) {
+		response.R = rt.in
+		response.Errors = func(line []byte) {
 			p.warn("FastCGI script wrote to stderr", "upstream", to.String(), "uri", redact.URL(uri), "text", fmt.Sprintf("%.1000s", line))
-		}}), err
+		}
+		return bufio.NewReader(&response), err
 	})
+
+	if err == nil && response.Status != 0 {
+		r.MarkFailed()
+	}
+	return err
 }
 
 // forwardScript forwards a request to an upstream that responds in CGI format. The encode function returns what precedes

@@ -51,7 +51,9 @@ func forwardTrailers(r *router.Request, req *http.Request) {
 	req.TransferEncoding = []string{"chunked"}
 	req.Trailer = http.Header{}
 	for name := range r.HTTP.Trailer {
-		if _, isHeader := req.Header[name]; !isHeader && r.AllowsRequestTrailer(name) {
+		_, isHeader := req.Header[name]
+		isHeader = isHeader || r.HasAddedVar("HTTP_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))) // a rule may have cleared it
+		if !isHeader && r.AllowsRequestTrailer(name) {
 			req.Trailer[name] = nil
 		}
 	}

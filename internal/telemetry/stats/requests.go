@@ -82,7 +82,7 @@ const maxCodes = 72
 
 func knownCodes() (all []string) {
 	for status := 100; status < 600; status++ {
-		if http.StatusText(status) != "" || status == 499 { // a client disconnected while it waited for a limit
+		if http.StatusText(status) != "" || status == 499 { // a client disconnected before the response
 			all = append(all, strconv.Itoa(status))
 		}
 	}

@@ -82,6 +82,7 @@ func TestCacheStoresOnlyResponsesThatItsKeyMayShare(t *testing.T) {
 	perUser := cacheRules(pageKey + " ${REMOTE_USER}")
 	perCookie := cacheRules(pageKey + " ${HTTP_COOKIE}")
 	store := "route-run = cachestore:key=" + pageKey
+	const apiLimit = "limit = name=api,rate=9/s,key=${lower[HTTP_X_API_KEY]}${HTTP_CF_CONNECTING_IP}${HTTP_X_SITE}${HTTP_USER_AGENT}\n"
 	const json = "Content-Type: application/json"
 
 	for name, tt := range map[string]struct {
@@ -109,6 +110,11 @@ func TestCacheStoresOnlyResponsesThatItsKeyMayShare(t *testing.T) {
 			request: "Cookie: a=b", refusal: "lacks ${HTTP_COOKIE}",
 		},
 
+		"key of a limit":         {rules: apiLimit + shared, request: "X-Api-Key: k", refusal: "lacks ${HTTP_X_API_KEY}"},
+		"key of a limit in key":  {rules: apiLimit + cacheRules(pageKey+" ${HTTP_X_API_KEY}"), request: "X-Api-Key: k"},
+		"key of a limit, public": {rules: apiLimit + shared, request: "X-Api-Key: k", response: "Cache-Control: public"},
+		"address, host or agent": {rules: apiLimit + shared, request: "CF-Connecting-IP: 2001:db8::1\nX-Site: Example.com\nUser-Agent: curl"},
+
 		"Vary":            {rules: shared, response: "Vary: Accept-Encoding\nVary: accept-language", refusal: "header in Vary"},
 		"Vary in key":     {rules: cacheRules(pageKey + " ${HTTP_ACCEPT_LANGUAGE}"), response: "Vary: Accept-Encoding, Accept-Language"},
 		"Vary, public":    {rules: shared, response: "Vary: Cookie\nCache-Control: public", refusal: "header in Vary"},
@@ -119,7 +125,8 @@ func TestCacheStoresOnlyResponsesThatItsKeyMayShare(t *testing.T) {
 		"no-cache":       {rules: shared, response: "Cache-Control: public\nCache-Control: no-cache", refusal: "Cache-Control: no-cache"},
 		"Set-Cookie":     {rules: shared, response: "Set-Cookie: a=b", refusal: "Set-Cookie"},
 		"download":       {rules: shared, response: "Content-Disposition: attachment", refusal: "Content-Disposition"},
-		"policy":         {rules: shared, response: "Content-Security-Policy: sandbox", refusal: "Content-Security-Policy"},
+		"policy":         {rules: shared, response: "Content-Security-Policy: script-src 'nonce-a'", refusal: "Content-Security-Policy"},
+		"max-age is 0":   {rules: shared, response: "Cache-Control: max-age=0", refusal: "max-age"},
 		"removed header": {rules: shared + "route-run = delheader:set-cookie\n", response: "Set-Cookie: a=b"},
 		"added header":   {rules: "route-run = addheader:Content-Security-Policy: sandbox\n" + shared},
 
@@ -136,6 +143,11 @@ func TestCacheStoresOnlyResponsesThatItsKeyMayShare(t *testing.T) {
 		"value":       {rules: "route-run = cache:key=k\nroute-run = cachestore:key=k,value=page 1", method: "POST", response: json},
 		"error chain": {rules: "route-run = cache:key=k\nerror-route-run = cachestore:key=k", method: "POST", response: json},
 		"uwsgi":       {rules: "[uwsgi]\n" + shared, method: "POST", request: "Cookie: a=b", response: json},
+
+		"uwsgi, private":          {rules: "[uwsgi]\n" + shared, response: "Cache-Control: private", refusal: "Cache-Control: private"},
+		"uwsgi, no-store":         {rules: "[uwsgi]\n" + shared, response: "Cache-Control: no-store", refusal: "Cache-Control: no-store"},
+		"uwsgi, Set-Cookie":       {rules: "[uwsgi]\n" + shared, response: "Set-Cookie: a=b", refusal: "Set-Cookie"},
+		"error chain, Set-Cookie": {rules: "route-run = cache:key=k\nerror-route-run = cachestore:key=k", response: "Set-Cookie: a=b", refusal: "Set-Cookie"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var log strings.Builder
@@ -204,7 +216,7 @@ func TestCacheRulesGetNotices(t *testing.T) {
 		"route-run = cachestore:gzip=z,key=" + pageKey:         "gzip= lacks the host or the query",
 		"route-run = cachestore:key=k,value=v":                 "",
 		"error-route-status = 404 cachestore:key=k,status=404": "",
-		"[uwsgi]\nroute-run = cachestore:key=" + pageKey:       "also stores private responses",
+		"[uwsgi]\nroute-run = cachestore:key=" + pageKey:       "also stores responses to POST",
 		"[uwsgi]\n" + lookup:                                   "also answers POST",
 
 		lookup + pageLogin: "skip the basicauth: rule",

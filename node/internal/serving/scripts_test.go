@@ -22,8 +22,9 @@ func TestCGIResponseThatSignalTruncatesIsAbortedAndNotCached(t *testing.T) {
 		"harakiri": {script: half + "exec sleep 60", rules: "harakiri = 1\n"},
 		"no body":  {script: header + `printf '\n'; kill -KILL $$`, rules: "route-run = fixcl:\n", want: 502},
 
-		"exit code":       {script: half + "exit 1", want: 200, cached: true},
-		"complete length": {script: header + `printf 'Content-Length: 4\n\nhalf'; kill -KILL $$`, want: 200, cached: true},
+		"exit code":       {script: half + "exit 1", want: 200},
+		"success":         {script: half, want: 200, cached: true},
+		"complete length": {script: header + `printf 'Content-Length: 4\n\nhalf'; kill -KILL $$`, want: 200},
 		"HEAD":            {script: half + "exec yes", method: "HEAD", want: 200},
 		"304":             {script: `printf 'Status: 304\n\n'; exec yes`, want: 304},
 		"replaced":        {script: half + "exec yes", rules: "response-route = ^/page break:\n", want: 200},

@@ -36,19 +36,28 @@ import (
 // quorum, errorVerdict fails the request with status 503, or lets it continue if the rule has unavailable=open. After a
 // timeout the increment may still be applied.
 
-// get reads the item with the rule's key.
-func (a *cacheAccessor) get(r *router.Request) (Item, error) { return a.lookup(r, a.key.Expand(r)) }
-
-// lookup reads an item. An invalid key is reported as a miss.
-func (a *cacheAccessor) lookup(r *router.Request, key string) (item Item, err error) {
+// get reads the item with the rule's key. An invalid key is reported as a miss.
+func (a *cacheAccessor) get(r *router.Request) (item Item, err error) {
 	err = a.withTimeout(r, func(ctx context.Context) error {
-		item, err = a.caches.Get(ctx, a.cache, key, a.fresh)
+		item, err = a.caches.Get(ctx, a.cache, a.key.Expand(r), a.fresh)
 		return err
 	})
 	if errors.Is(err, ErrKey) {
 		return Item{}, nil
 	}
 	return item, err
+}
+
+// lookup is like get, but reads the page with the given key.
+func (a *cacheAccessor) lookup(r *router.Request, key string) (found storedPage, err error) {
+	err = a.withTimeout(r, func(ctx context.Context) error {
+		found, err = a.getPage(ctx, key)
+		return err
+	})
+	if errors.Is(err, ErrKey) {
+		return storedPage{}, nil
+	}
+	return found, err
 }
 
 // text returns the item's value as a string, with numbers in decimal.
@@ -80,12 +89,13 @@ func (b *actionBuilders) serve(then router.Verdict) router.ActionBuilder {
 
 		reply.mime = keys["mime"] != ""
 		reply.noLength = keys["nocl"]+keys["no_cl"]+keys["no_content_length"] != ""
-		reply.private = !s.InUWSGISection() && isPerUser(keys["key"])
+		reply.private = !s.InUWSGISection() && b.credentials.inKey(keys["key"])
 		// A cachestore: rule compares the content type of a response with the one that this rule would send
 		// (sharing.go).
 		b.replies[a.cache] = append(b.replies[a.cache], reply)
 
 		s.DeclareCachedResponse()
+		s.DeclarePageLookup(a.cache, keys["key"])
 		anyMethod := s.InUWSGISection() || s.InErrorChain() // an error page replaces the response to any method
 		if s.InUWSGISection() && !s.InErrorChain() {
 			s.Noticef("%s: as in uWSGI, this rule also answers POST and other methods; move it to a [cohort] section to pass those on", s.Name)
@@ -134,7 +144,7 @@ func (i *itemResponse) typeOf(key string) string {
 	return i.contentType
 }
 
-func (i *itemResponse) send(r *router.Request, key string, item Item) {
+func (i *itemResponse) send(r *router.Request, key string, item storedPage) {
 	body := item.text()
 	r.StartResponse(http.StatusOK, "")
 	if i.private {
@@ -142,6 +152,7 @@ func (i *itemResponse) send(r *router.Request, key string, item Item) {
 	}
 
 	header := r.Header()
+	addHeaders(header, item.headers)
 	header.Set("Content-Type", i.typeOf(key))
 	if encoding := i.encoding.Expand(r); encoding != "" {
 		header.Set("Content-Encoding", encoding)

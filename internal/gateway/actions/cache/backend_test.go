@@ -82,12 +82,16 @@ func (b *fakeBackend) Set(ctx context.Context, cache, key string, value []byte, 
 }
 
 func (b *fakeBackend) Update(ctx context.Context, cache, key string, value []byte, expires time.Duration) error {
+	return b.Put(ctx, cache, key, value, 0, expires)
+}
+
+func (b *fakeBackend) Put(ctx context.Context, cache, key string, value []byte, flags uint32, expires time.Duration) error {
 	if err := b.available(ctx, key); err != nil {
 		return err
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.items[cache+"\x00"+key] = storedItem{Item{Bytes: value}, expiryTime(expires)}
+	b.items[cache+"\x00"+key] = storedItem{Item{Bytes: value, Flags: flags}, expiryTime(expires)}
 	return nil
 }
 

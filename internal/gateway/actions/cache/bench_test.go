@@ -31,6 +31,10 @@ func (b *stubBackend) Update(context.Context, string, string, []byte, time.Durat
 	return nil
 }
 
+func (b *stubBackend) Put(context.Context, string, string, []byte, uint32, time.Duration) error {
+	return nil
+}
+
 func (b *stubBackend) Math(context.Context, string, string, Operation, int64, time.Duration) (int64, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -26,6 +26,7 @@ type Item struct {
 	IsNumber bool
 	Number   int64
 	Bytes    []byte
+	Flags    uint32        // as in memcached; 0 unless Put or a memcached client stored the item
 	Expires  time.Duration // remaining time to live; 0 means no expiry
 }
 
@@ -50,6 +51,8 @@ type Backend interface {
 	Set(ctx context.Context, cache, key string, value []byte, expires time.Duration) error
 	// Update adds or replaces an item and resets its time to live.
 	Update(ctx context.Context, cache, key string, value []byte, expires time.Duration) error
+	// Put is like Update, but also stores flags. If there is no space, it removes the previous item.
+	Put(ctx context.Context, cache, key string, value []byte, flags uint32, expires time.Duration) error
 	// Math atomically applies op to a numeric item and returns the new value. A missing item starts at the cache's
 	// math_initial; expires applies only in that case.
 	Math(ctx context.Context, cache, key string, op Operation, amount int64, expires time.Duration) (int64, error)
@@ -80,9 +83,9 @@ const defaultTimeout = 2 * time.Second
 const retryAfter = time.Second
 
 // Registry returns the cache actions and the incache: condition. Rules that name no cache use the first of specs.
-// Each router needs its own Registry.
-func Registry(caches Backend, specs []Spec) router.Registry {
-	builders := &actionBuilders{caches: caches, specs: specs, replies: map[string][]*itemResponse{}}
+// limitKeys are the key templates of the rate limits, whose headers count as credentials. Each router needs its own Registry.
+func Registry(caches Backend, specs []Spec, limitKeys ...string) router.Registry {
+	builders := &actionBuilders{caches: caches, specs: specs, credentials: newCredentials(limitKeys), replies: map[string][]*itemResponse{}}
 	return router.Registry{
 		Actions: map[string]router.ActionBuilder{
 			"cache":          builders.serve(router.Break),
@@ -104,8 +107,9 @@ func Registry(caches Backend, specs []Spec) router.Registry {
 
 // actionBuilders builds the cache actions for a set of configured caches.
 type actionBuilders struct {
-	caches Backend
-	specs  []Spec
+	caches      Backend
+	specs       []Spec
+	credentials credentials
 
 	// replies has the responses of the cache: rules, by cache. It changes only while the rules are compiled.
 	replies map[string][]*itemResponse

@@ -7,11 +7,9 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/router"
 )
-
-// credentialVars are the variables that identify a client.
-var credentialVars = []string{"REMOTE_USER", "HTTP_COOKIE", "HTTP_AUTHORIZATION", "HTTPS_DN"}
 
 // mentionsAny reports whether the source of a key reads one of the variables, in any form.
 func mentionsAny(source string, names ...string) bool {
@@ -36,11 +34,6 @@ func (k pageKey) expand(r *router.Request) (name, key string) {
 		return name, name
 	}
 	return name, name + r.InternalRedirect()
-}
-
-// isPerUser reports whether the source of a key reads a credential, or a part of one.
-func isPerUser(source string) bool {
-	return mentionsAny(source, credentialVars...) || strings.Contains(source, "${cookie[")
 }
 
 // wholeVariable matches the forms of a variable that keep distinct values distinct, unlike ${lower[NAME]}. It also
@@ -91,13 +84,17 @@ func recordMiss(r *router.Request, missed missedKey, contentType string) {
 	}
 }
 
-// A sharingCheck decides whether a cachestore: rule may store a response. An item has only a body, and goes to every
-// client that computes its key. So the response must depend on nothing but the key, and must not need its own headers.
+// A sharingCheck decides whether a cachestore: rule may store a response. An item has only a body and security headers, and
+// goes to every client that computes its key. So the response must depend on nothing but the key, and must not need its
+// other headers.
 type sharingCheck struct {
-	builders *actionBuilders
-	cache    string
-	where    string   // file:line of the rule
-	logged   sync.Map // the reasons that have been logged
+	builders      *actionBuilders
+	cache         string
+	where         string // file:line of the rule
+	replicated    bool
+	checksKeys    bool     // otherwise only storageRefusal applies
+	followsMaxAge bool     // the rule has no expires=
+	logged        sync.Map // the reasons that have been logged
 }
 
 // A refusal explains why a response is not stored. The zero value means that it may be stored.
@@ -108,14 +105,9 @@ type refusal struct {
 
 // allows reports whether the response may be stored under all keys. It logs the first refusal for each reason.
 func (c *sharingCheck) allows(r *router.Request, header http.Header, keys []expandedKey) bool {
-	refused := responseRefusal(r, header)
-	for _, key := range keys {
-		if refused.reason == "" {
-			refused = keyRefusal(r, header, key)
-		}
-	}
-	if refused.reason == "" {
-		refused = c.typeRefusal(r, header.Get("Content-Type"), keys)
+	refused := c.storageRefusal(r, header)
+	if refused.reason == "" && c.checksKeys {
+		refused = c.sharingRefusal(r, header, keys)
 	}
 	if refused.reason == "" {
 		return true
@@ -128,23 +120,52 @@ func (c *sharingCheck) allows(r *router.Request, header http.Header, keys []expa
 	return false
 }
 
-// responseRefusal refuses the responses that no key makes safe to store.
-func responseRefusal(r *router.Request, header http.Header) refusal {
+// storageRefusal refuses the responses that no rule stores.
+func (c *sharingCheck) storageRefusal(r *router.Request, header http.Header) refusal {
+	if r.MarkedFailed() {
+		return refusal{reason: "the script has failed"}
+	}
+	if part := httpmsg.ForbidsStoring(header); part != "" {
+		return refusal{reason: "the response has " + part}
+	}
+	if remaining, limited := httpmsg.RemainingAge(header); c.followsMaxAge && limited && remaining == 0 {
+		return refusal{reason: "the max-age of the response is over, and the rule has no expires="}
+	}
+	return refusal{}
+}
+
+// sharingRefusal refuses a response that is not right for every request with one of the keys.
+func (c *sharingCheck) sharingRefusal(r *router.Request, header http.Header, keys []expandedKey) refusal {
+	if refused := c.responseRefusal(r, header); refused.reason != "" {
+		return refused
+	}
+	for _, key := range keys {
+		if refused := c.keyRefusal(r, header, key); refused.reason != "" {
+			return refused
+		}
+	}
+	return c.typeRefusal(r, header.Get("Content-Type"), keys)
+}
+
+// responseRefusal refuses the responses that no key makes safe to share.
+func (c *sharingCheck) responseRefusal(r *router.Request, header http.Header) refusal {
 	if method, _ := r.Var("REQUEST_METHOD"); method != http.MethodGet || r.HTTP.Method != http.MethodGet {
 		return refusal{"the request is not a GET", r.HTTP.Method}
 	}
 
-	control := listElements(header["Cache-Control"])
-	for _, directive := range []string{"private", "no-store", "no-cache"} {
-		if slices.Contains(control, directive) {
-			return refusal{reason: "the response has Cache-Control: " + directive}
-		}
+	if slices.Contains(httpmsg.ListElements(header["Cache-Control"]), "no-cache") {
+		return refusal{reason: "the response has Cache-Control: no-cache"}
+	}
+	if len(header["Content-Disposition"]) > 0 {
+		return refusal{reason: "the response has Content-Disposition"}
 	}
 
-	for _, name := range []string{"Set-Cookie", "Content-Disposition", "Content-Security-Policy"} {
-		if len(header[name]) > 0 {
-			return refusal{reason: "the response has " + name}
-		}
+	policy := strings.ToLower(strings.Join(header["Content-Security-Policy"], ","))
+	if strings.Contains(policy, "'nonce-") { // it protects a page only while it is unpredictable
+		return refusal{reason: "the response has a Content-Security-Policy with a nonce"}
+	}
+	if policy != "" && c.replicated { // a node of an earlier release would send the page without it
+		return refusal{reason: "the response has a Content-Security-Policy, and the cache lacks scope=node"}
 	}
 
 	if header.Get("Content-Type") == "" {
@@ -154,8 +175,8 @@ func responseRefusal(r *router.Request, header http.Header) refusal {
 }
 
 // keyRefusal refuses a response that may depend on a part of the request that is not in the key.
-func keyRefusal(r *router.Request, header http.Header, key expandedKey) refusal {
-	for _, field := range listElements(header["Vary"]) {
+func (c *sharingCheck) keyRefusal(r *router.Request, header http.Header, key expandedKey) refusal {
+	for _, field := range httpmsg.ListElements(header["Vary"]) {
 		name := "HTTP_" + strings.ToUpper(strings.ReplaceAll(field, "-", "_"))
 		if field == "content-type" || field == "content-length" {
 			name = strings.TrimPrefix(name, "HTTP_")
@@ -165,11 +186,11 @@ func keyRefusal(r *router.Request, header http.Header, key expandedKey) refusal 
 		}
 	}
 
-	if slices.Contains(listElements(header["Cache-Control"]), "public") {
+	if slices.Contains(httpmsg.ListElements(header["Cache-Control"]), "public") {
 		return refusal{}
 	}
-	for _, name := range credentialVars {
-		if value, _ := r.Var(name); value != "" && !key.contains(r, name) {
+	for _, name := range c.builders.credentials.of(r) {
+		if !key.contains(r, name) {
 			return refusal{reason: "the response is not public, and the key lacks ${" + name + "}"}
 		}
 	}
@@ -210,21 +231,6 @@ func (c *sharingCheck) typeRefusal(r *router.Request, contentType string, keys [
 	return refusal{}
 }
 
-// quotedString matches a quoted argument in a header. Its commas separate no elements.
-var quotedString = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
-
-// listElements returns the elements of a comma-separated header, in lower case and without their arguments.
-func listElements(lines []string) (elements []string) {
-	list := quotedString.ReplaceAllString(strings.Join(lines, ","), "")
-	for element := range strings.SplitSeq(list, ",") {
-		name, _, _ := strings.Cut(element, "=")
-		if name = strings.TrimSpace(name); name != "" {
-			elements = append(elements, strings.ToLower(name))
-		}
-	}
-	return elements
-}
-
 // mediaType returns a content type without its parameters.
 func mediaType(contentType string) string {
 	name, _, _ := strings.Cut(contentType, ";")
@@ -239,7 +245,7 @@ func isGetOrHead(r *router.Request) bool {
 // noticeSharing gives the notices for a cachestore: rule that stores response bodies. args are its arguments.
 func noticeSharing(s *router.RuleScope, args map[string]string) {
 	if s.InUWSGISection() {
-		s.Noticef("%s: as in uWSGI, this rule also stores private responses, and responses to POST and to logged-in users; "+
+		s.Noticef("%s: as in uWSGI, this rule also stores responses to POST and to logged-in users; "+
 			"move it to a [cohort] section to skip those", s.Name)
 	}
 

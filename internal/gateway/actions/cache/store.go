@@ -9,14 +9,16 @@ import (
 	"fmt"
 	"net/http"
 	"strconv"
+	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/router"
 )
 
-// store builds cachestore:, which stores the response body after it has been sent completely. It sees the body as
-// transformed by the filters added before it. A storage error is only logged, because the client already has its
-// response.
+// store builds cachestore:, which stores the body and the security headers of a response after it has been sent
+// completely. It sees the body as transformed by the filters added before it. A storage error is only logged, because
+// the client already has its response.
 func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action, error) {
 	a, keys, err := b.newAccessor(args, s, "gzip", "value", "status", "code", "expires", "content_encoding")
 	if err != nil {
@@ -36,29 +38,40 @@ func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 	if keys["gzip"] != "" && keys["content_encoding"] != "" {
 		return nil, errors.New("gzip= and content_encoding= cannot be combined: gzip= requires an unencoded body")
 	}
-	if spec, _ := b.find(a.cache); !spec.Local {
+	spec, _ := b.find(a.cache)
+	if !spec.Local {
 		s.Noticef("%s: cache %s is replicated, so stored pages survive a restart, unlike in uWSGI; "+
 			"add scope=node to its cache2 option to start with an empty cache", s.Name, a.cache)
 	}
 
-	storesPages := keys["value"] == "" && !s.InErrorChain()
-	if storesPages {
-		noticeSharing(s, keys)
-	}
-
-	checked := storesPages && !s.InUWSGISection()
-	sharing := &sharingCheck{builders: b, cache: a.cache, where: s.Where()}
 	keyVars := wholeVariables(keys["key"])
 	zippedVars := wholeVariables(keys["gzip"])
-
 	page := newPageKey(s, a.key)
 	zipped := newPageKey(s, s.ParseTemplate(keys["gzip"]))
 	value := s.ParseTemplate(keys["value"])
-	put := func(r *router.Request, key string, body []byte) error {
+
+	storesPages := keys["value"] == "" && !s.InErrorChain()
+	if storesPages {
+		noticeSharing(s, keys)
+		s.DeclareStoredPage(a.cache, keys["key"], page.template)
+	}
+	if storesPages && keys["gzip"] != "" {
+		s.DeclareStoredPage(a.cache, keys["gzip"], zipped.template)
+	}
+
+	sharing := &sharingCheck{
+		builders:      b,
+		cache:         a.cache,
+		where:         s.Where(),
+		replicated:    !spec.Local,
+		checksKeys:    storesPages && !s.InUWSGISection(),
+		followsMaxAge: keys["expires"] == "",
+	}
+	put := func(r *router.Request, key string, body, headers []byte, lifetime time.Duration) error {
 		// The client may disconnect as soon as it has the response, so ignore cancellation.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), cmp.Or(a.timeout, defaultTimeout))
 		defer cancel()
-		return a.caches.Update(ctx, a.cache, key, body, expires)
+		return a.putPage(ctx, key, body, headers, lifetime)
 	}
 
 	return func(r *router.Request) router.Verdict {
@@ -77,18 +90,25 @@ func (b *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 				return nil
 			}
 
-			if fixed != "" {
+			var headers []byte
+			lifetime := expires
+			switch {
+			case fixed != "":
 				body = []byte(fixed)
-			} else if header().Get("Content-Encoding") != keys["content_encoding"] { // cache: would send the wrong encoding
+			case header().Get("Content-Encoding") != keys["content_encoding"]: // cache: would send the wrong encoding
 				return nil
-			}
-			if checked && !sharing.allows(r, header(), expanded) {
+			case !sharing.allows(r, header(), expanded):
 				return nil
+			default:
+				headers = encodeHeaders(header())
+				if sharing.followsMaxAge {
+					lifetime, _ = httpmsg.RemainingAge(header())
+				}
 			}
 
-			err := put(r, key, body)
+			err := put(r, key, body, headers, lifetime)
 			if err == nil && zippedKey != "" {
-				err = put(r, zippedKey, Gzip(body))
+				err = put(r, zippedKey, Gzip(body), headers, lifetime)
 			}
 			if err != nil {
 				r.LogError(a.wrapError(err))

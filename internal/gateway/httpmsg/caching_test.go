@@ -1,4 +1,4 @@
-package cache
+package httpmsg
 
 import (
 	"slices"
@@ -6,8 +6,8 @@ import (
 )
 
 func TestQuotedArgumentContainsNoDirectives(t *testing.T) {
-	got := listElements([]string{`a="x, public, y", b="\", public, ", Private`, `c="unterminated, no-store`})
+	got := ListElements([]string{`a="x, public, y", b="\", public, ", Private`, `c="unterminated, no-store`})
 	if want := []string{"a", "b", "private", "c", "no-store"}; !slices.Equal(got, want) {
-		t.Errorf("listElements = %q, want %q", got, want)
+		t.Errorf("ListElements = %q, want %q", got, want)
 	}
 }
