@@ -38,6 +38,9 @@ func changeDir(args string, s *RuleScope) (Action, error) {
 			return r.Fail(fmt.Errorf("chdir: %s is not a directory", dir))
 		}
 
+		if name.Hidden {
+			r.SetValue(hiddenDirKey(dir), true)
+		}
 		r.dir = dir
 		r.fixedDir = name.Dir
 		return Next

@@ -18,6 +18,7 @@ type ruleChain struct {
 	published []publishedValue // in rule order
 	reach     reachability
 	twins     twinPatterns
+	outlines  []ruleOutline // of the route chain, without its labels
 
 	lastAccessRule int // index of the last login, deny or limit rule; 0 if there is none
 	lastGuard      int // the same, but also counts a 404 whose test is not about the path

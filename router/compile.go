@@ -267,6 +267,7 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 	c.test = test
 
 	s.passes = c.passes
+	s.addOutline(c)
 	if test == nil {
 		return c.act, nil
 	}

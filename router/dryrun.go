@@ -8,8 +8,8 @@ import (
 
 // These bytes mark text in the variables of a dry run. A test of such text is undecided.
 const (
-	unknownText = "\x00" // depends on more than the probe, and may be empty
-	copiedText  = "\x01" // is part of the probe, which stands for many requests; it is not empty
+	unknownText  = "\x00" // depends on more than the probe, and may be empty
+	copiedSample = "\x01" // is part of the probe, which stands for many requests; it is not empty
 )
 
 // maxChoices is the number of undecided tests for which a trial follows both results. Later ones do not apply.

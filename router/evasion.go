@@ -273,7 +273,7 @@ func (b *branch) evasions(goal *ruleModel) (all []evasion) {
 
 		if b.readsQuery {
 			e := evasion{b.examine(plain), b.examine(plain), variesQuery}
-			e.spelled.value += copiedText
+			e.spelled.value += copiedSample
 			all = append(all, e)
 		}
 	}
@@ -360,7 +360,7 @@ func (b *branch) examine(p probe) probe {
 	p.value = b.argument.expand(p.lookup, b.groups(p.lookup))
 	isCopy := b.argument.hasGroup() || b.argument.reads("PATH_INFO", "REQUEST_URI", "HTTP_HOST", "SERVER_NAME")
 	if isCopy && p.value != "" {
-		p.value = copiedText + p.value
+		p.value = copiedSample + p.value
 	}
 	return p
 }

@@ -17,6 +17,9 @@ type FileName struct {
 	// Dir is the directory that the rule has fixed: the start of Path, before the text that varies. The action must not follow
 	// a symbolic link out of it. Dir is empty if nothing varies, or if a rule or an upstream has supplied an absolute Path.
 	Dir string
+
+	// Hidden says that the client has supplied a name in Path that starts with a dot. See [Request.IsHiddenPath].
+	Hidden bool
 }
 
 // Rest returns the part of Path that follows Dir. It is empty or starts with a slash, unless Dir is the root directory.
@@ -24,8 +27,8 @@ func (n FileName) Rest() string { return n.Path[len(n.Dir):] }
 
 // ParsePathTemplate parses a template for a file name and returns a function that expands it for a request. A relative name
 // is resolved against the directory of chdir:. The function returns a 404 [StatusError] if the result is empty or contains NUL,
-// or if the request leads it out of the intended directory: with a ".." segment, by making it absolute, or with an empty
-// variable in the place of a directory name.
+// or if the request leads it out of the intended directory: with a ".." segment, by making it absolute, by extending the
+// name of the directory, or with an empty variable in the place of a directory name.
 func (s *RuleScope) ParsePathTemplate(text string) func(r *Request) (FileName, error) {
 	t := s.parseFileTemplate(text, false)
 	endsInGroup := len(t.segments) > 0 && t.segments[len(t.segments)-1].group > 0
@@ -51,6 +54,7 @@ func (r *Request) resolveFileName(name FileName) FileName {
 	}
 
 	name.Path = r.dir + "/" + name.Path
+	name.Hidden = name.Hidden || r.IsHiddenDir(r.dir)
 	switch {
 	case r.fixedDir != "":
 		name.Dir = r.fixedDir
@@ -68,13 +72,33 @@ type fileTemplate struct {
 }
 
 func (s *RuleScope) parseFileTemplate(text string, isDir bool) fileTemplate {
-	t := fileTemplate{segments: s.ParseTemplate(text).segments, dotDots: countDotDot(text), isDir: isDir}
-	s.noticeSiblingAccess(t)
-	return t
+	t := s.traceGroups(s.ParseTemplate(text))
+	return fileTemplate{segments: t.segments, dotDots: countDotDot(text), isDir: isDir}
 }
 
 // expand implements ParsePathTemplate, but does not resolve a relative name, and accepts an empty one.
 func (t fileTemplate) expand(r *Request) (FileName, error) {
+	inlined := t
+	inlined.segments = Template{t.segments}.inlineCopies(r).segments
+	name, err := inlined.expandSegments(r)
+	if err != nil || len(t.segments) < 2 {
+		return name, err
+	}
+
+	// In ${HOME}/$1, links must stay in that directory, even if the client has selected it from those below a rule's text.
+	if first := &inlined.segments[0]; first.copied != nil && !first.isClientText(r) {
+		whole, err := t.expandSegments(r)
+		if err != nil {
+			return FileName{}, err
+		}
+		if len(whole.Dir) > len(name.Dir) && whole.Path == name.Path {
+			name.Dir = whole.Dir
+		}
+	}
+	return name, nil
+}
+
+func (t fileTemplate) expandSegments(r *Request) (FileName, error) {
 	var buffer [8]string
 	parts := buffer[:0]
 	for i := range t.segments {
@@ -86,7 +110,43 @@ func (t fileTemplate) expand(r *Request) (FileName, error) {
 	if !ok || strings.IndexByte(path, 0) >= 0 || countDotDot(path) > t.dotDots || t.omitsDirectory(path, parts) {
 		return FileName{}, &StatusError{Status: http.StatusNotFound, Err: fmt.Errorf("security: rejected path traversal in file name %q", path)}
 	}
+
+	if t.extendsDirectory(r, parts) {
+		err := fmt.Errorf("security: the request extends the name of a directory in %q; write a slash before the substitution", path)
+		return FileName{}, &StatusError{Status: http.StatusNotFound, Err: err}
+	}
+
+	name.Hidden = t.isHidden(r, path, parts)
 	return name, nil
+}
+
+// extendsDirectory reports whether the client's text continues the name of a directory, as -old/x does in /srv/w$1. The rule
+// means a name to be continued if it ends in punctuation (/srv/thumb-$1), if the pattern allows no slash in the group, or if a
+// variable without a slash is in the middle of it (/srv/page${qs[n]}.html).
+func (t fileTemplate) extendsDirectory(r *Request, parts []string) bool {
+	inName := false // the text so far ends in a complete name that the client has not chosen
+	for i, part := range parts {
+		if part == "" {
+			continue
+		}
+
+		segment := &t.segments[i]
+		if segment.literal != "" || !segment.isClientText(r) {
+			inName = !strings.ContainsAny(part[len(part)-1:], "/-_.,:=?@+~")
+			continue
+		}
+
+		isName := segment.origin != nil && segment.origin.isName
+		if segment.origin == nil {
+			next := Template{t.segments[i:]}.firstLiteral()
+			isName = next != "" && next[0] != '/' && !strings.Contains(part, "/")
+		}
+		if inName && part[0] != '/' && !isName {
+			return true
+		}
+		inName = false
+	}
+	return false
 }
 
 // split finds the fixed directory of path, which consists of parts, one for each segment. It reports false if the text that
@@ -154,6 +214,10 @@ func (s *templateSegment) isURLPath() bool {
 // isSetByRule reports whether the segment is a variable that a rule, an upstream or a reverse proxy has set. Variables that
 // describe the request do not count, because they hold the client's text even after a rewrite.
 func (s *templateSegment) isSetByRule(r *Request) bool {
+	if s.copied != nil {
+		return s.copied.setByRule
+	}
+
 	describesRequest := s.isURLPath() || s.source == "REMOTE_USER" || slices.Contains(requestVars, s.source)
 	return s.get != nil && !describesRequest && r.HasAddedVar(s.source)
 }
@@ -190,7 +254,8 @@ func (s *RuleScope) ParseTargetTemplate(text string) func(r *Request) (string, e
 func (s *RuleScope) parseURLPathTemplate(text string, form pathForm) func(r *Request) (string, error) {
 	t := s.parseMaskedTemplate(text)
 	s.newPath = t
-	if constant, ok := t.Constant(); ok {
+	ownNames := t.literalDotNames()
+	if constant, ok := t.Constant(); ok && len(ownNames) == 0 {
 		return func(*Request) (string, error) { return constant, nil }
 	}
 
@@ -200,6 +265,13 @@ func (s *RuleScope) parseURLPathTemplate(text string, form pathForm) func(r *Req
 	}
 
 	return func(r *Request) (string, error) {
+		for _, name := range ownNames {
+			r.SetValue(ruleDotNameKey(name), true)
+		}
+		if constant, ok := t.Constant(); ok {
+			return constant, nil
+		}
+
 		var result, path string
 		if form == percentEncoded {
 			result = t.expandURL(r, urlPath)

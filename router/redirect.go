@@ -15,15 +15,14 @@ func redirect(status int, body string) ActionBuilder {
 			return nil, errors.New("missing URL")
 		}
 
-		url := s.parseMaskedTemplate(args)
-		groupsArePath := s.rule.readsTarget()
-		groupsAreClientText := s.rule.readsClientText()
+		template := s.parseMaskedTemplate(args)
 		return func(r *Request) Verdict {
-			to, err := url.expandLocation(r, groupsAreClientText)
+			url := template.inlineCopies(r)
+			to, err := url.expandLocation(r)
 			if err != nil {
 				return r.Fail(&StatusError{Status: http.StatusBadRequest, Err: err})
 			}
-			if !url.startsWithHost(r, groupsArePath) {
+			if !url.startsWithHost(r) {
 				to = mergeLeadingSlashes(to)
 			}
 
@@ -35,43 +34,11 @@ func redirect(status int, body string) ActionBuilder {
 	}
 }
 
-// readsTarget reports whether the rule tests the path or the request target.
-func (r Rule) readsTarget() bool {
-	if r.Kind == KindMatch {
-		return r.Subject == "" || r.Subject == "uri"
-	}
-	return strings.Contains(r.Test, "PATH_INFO") || strings.Contains(r.Test, "REQUEST_URI")
-}
-
-// readsClientText reports whether the rule tests text that the client chooses, other than the Host.
-func (r Rule) readsClientText() bool {
-	if r.Kind == KindMatch {
-		return r.Subject != "host"
-	}
-
-	test := strings.ReplaceAll(r.Test, "HTTP_HOST", "")
-	isTested := func(name string) bool { return strings.Contains(test, name) }
-	return r.readsTarget() || slices.ContainsFunc([]string{"QUERY_STRING", "qs[", "cookie[", "HTTP_"}, isTested)
-}
-
-// isTargetText reports whether the segment is the request's path or target, or a part of it.
-func (s *templateSegment) isTargetText(groupsArePath bool) bool {
-	return s.isURLPath() || (s.group > 0 && groupsArePath)
-}
-
-// isClientText reports whether the segment comes from the target, a cookie or a header other than Host.
-func (s *templateSegment) isClientText(groupsAreClientText bool) bool {
-	isPair := strings.HasPrefix(s.source, "qs[") || strings.HasPrefix(s.source, "cookie[")
-	isHeader := strings.HasPrefix(s.source, "HTTP_") && !isHostVar(s.source)
-	isGroup := s.group > 0 && groupsAreClientText
-	return s.isURLPath() || s.source == "QUERY_STRING" || isPair || isHeader || isGroup
-}
-
 // expandLocation is like expandURL, but client text can be part of the host only where the rule makes room for it. See
 // [beginsPath]. It returns an error if such text would end the host early, or turn the text before it into a user name.
-func (t Template) expandLocation(r *Request, groupsAreClientText bool) (string, error) {
+func (t Template) expandLocation(r *Request) (string, error) {
 	for i := 1; i < len(t.segments); i++ {
-		if !t.segments[i].isClientText(groupsAreClientText) {
+		if !t.segments[i].isClientText(r) {
 			continue
 		}
 
@@ -153,11 +120,11 @@ func (t Template) firstLiteral() string {
 
 // startsWithHost reports whether the URL starts with two slashes that one literal or variable supplies, and that do not
 // come from the request's path.
-func (t Template) startsWithHost(r *Request, groupsArePath bool) bool {
+func (t Template) startsWithHost(r *Request) bool {
 	for i := range t.segments {
 		text, mask := Template{t.segments[i : i+1]}.expandMasked(r)
 		if text != "" {
-			isPath := t.segments[i].isTargetText(groupsArePath) || slices.Contains(mask.slice(0, 2), true)
+			isPath := t.segments[i].isTargetText(r) || slices.Contains(mask.slice(0, 2), true)
 			return strings.HasPrefix(text, "//") && !isPath
 		}
 	}

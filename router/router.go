@@ -195,6 +195,8 @@ func (rt *Router) handle(r *Request) {
 	case r.malformed || rt.invalidTarget(r.HTTP):
 		r.StartResponse(http.StatusBadRequest, "")
 		r.WriteString(ReasonPhrase(http.StatusBadRequest)) // a write error means that the client disconnected
+	case r.mayOnlyBeRedirected():
+		r.redirectOrRefuse()
 	case rt.request.run(r) != Break:
 		rt.handler(r)
 	case r.Source == SourceHandler:

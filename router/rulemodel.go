@@ -165,7 +165,7 @@ func (m *ruleModel) evaluate(lookup func(variable string) string) (applies, know
 	}
 
 	text := m.subject.expand(lookup, regexpMatch{})
-	if strings.Contains(text, unknownText) || (strings.Contains(text, copiedText) && !strings.HasPrefix(m.Test, "empty:")) {
+	if strings.Contains(text, unknownText) || (strings.Contains(text, copiedSample) && !strings.HasPrefix(m.Test, "empty:")) {
 		return false, false
 	}
 	return m.matchesText(text) != (m.Kind == KindIfNot), true

@@ -36,6 +36,12 @@ func setVar(name string) ActionBuilder {
 			template := s.parseFileTemplate(args, name != "SCRIPT_FILENAME")
 			expand = func(r *Request) (string, error) {
 				file, err := template.expand(r)
+				if err == nil && name == "SCRIPT_FILENAME" {
+					r.recordCopy(Template{template.segments})
+				} else if file.Hidden {
+					r.SetValue(hiddenDirKey(file.Path), true)
+				}
+
 				if file.Dir == "." && !strings.HasPrefix(args, "./") {
 					return strings.TrimPrefix(file.Path, "./"), err // the variable keeps the rule's spelling
 				}
@@ -45,6 +51,7 @@ func setVar(name string) ActionBuilder {
 			text := s.parseMaskedTemplate(args)
 			return func(r *Request) Verdict {
 				value, mask := text.expandMasked(r)
+				r.recordCopy(text)
 				r.addMaskedVar(name, value, mask)
 				return Next
 			}, nil

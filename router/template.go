@@ -21,6 +21,9 @@ type templateSegment struct {
 	get     VarFunc
 	source  string // name of the variable that get reads
 	group   int    // group number plus one; 0 if the segment is not a group
+
+	origin *groupOrigin // of a group; nil unless RuleScope.traceGroups has set it
+	copied *copiedText  // nil unless the segment is a part of a variable; see Template.inlineCopies
 }
 
 // ParseTemplate parses src as a Template. Anything that is not a capture group or a variable is literal text, so there
@@ -162,6 +165,8 @@ func (t Template) expandBorrowed(r *Request) (text string, borrowed bool) {
 
 func (s *templateSegment) expand(r *Request) string {
 	switch {
+	case s.copied != nil:
+		return s.copied.text
 	case s.get != nil:
 		return s.get(r)
 	case s.group > 0:

@@ -55,7 +55,7 @@ func sourceVar(expr string) string {
 func (s *RuleScope) parseMaskedTemplate(src string) Template {
 	t := s.ParseTemplate(src)
 	s.maskGroups = s.groups
-	return t
+	return s.traceGroups(t)
 }
 
 // expandMasked is like Expand, but also returns the mask of the result.
@@ -66,6 +66,8 @@ func (t Template) expandMasked(r *Request) (text string, mask decodedMask) {
 		var partMask decodedMask
 		switch {
 		case part == "":
+		case segment.copied != nil:
+			partMask = segment.copied.mask
 		case segment.get != nil:
 			partMask = r.varMask(segment.source, len(part))
 		case segment.group > 0:

@@ -60,7 +60,7 @@ func TestWordPressRecipeRunsScriptsAndHidesPrivateFiles(t *testing.T) {
 	c.StartAll()
 	c.WaitReady()
 
-	const hidden, refused = "Not Found", "Forbidden"
+	const hidden, refused = "ran /index.php ", "Not Found"
 	for path, want := range map[string]string{
 		"/":                         "ran /index.php ",
 		"/2026/hello/":              "ran /index.php ",

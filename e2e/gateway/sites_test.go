@@ -45,7 +45,7 @@ func compareWordPress(p *proxyPair) {
 	p.start(nginxSite + `
 		root /usr/share/wordpress; index index.php;
 		location ~ /\.(?!well-known/) { return 404; }
-		location ~* ^/wp-content/uploads/.*\.php { return 403; }
+		location ~* ^/wp-content/uploads/.*\.php { return 404; }
 		location ~ \.php(/|$) {` + nginxFastCGI + `}
 		location ~ ^/wp-content/.*` + nginxAssets + ` { root /var/lib/wordpress; expires 28d; try_files $uri /index.php; }
 		location ~ ` + nginxAssets + ` { expires 28d; try_files $uri /index.php; }
@@ -103,8 +103,8 @@ func compareWordPress(p *proxyPair) {
 		"/wp-includes/js/underscore.min.js": "200 cached", // a link
 		"/wp-includes/js/crop/cropper.js":   "200 cached",
 		"/.htaccess":                        "404",
-		"/wp-content/uploads/evil.php":      "403",
-		"/wp-content/uploads/evil.php/x":    "403",
+		"/wp-content/uploads/evil.php":      "404",
+		"/wp-content/uploads/evil.php/x":    "404",
 	} {
 		visitors.same(target, want)
 	}
@@ -270,7 +270,8 @@ func compareNextcloud(p *proxyPair) {
 		}
 		location ~ ^/(ocs-provider|updater)/$ { index index.php; }
 		location ~ ^/\.well-known/(card|cal)dav$ { return 301 https://$host/remote.php/dav/; }
-		location ~ ^/(config|data|lib|console|occ)|/\.(?!well-known/)|\.php\. { return 404; }
+		location ~ ^/(config|data|lib|console|occ) { return 404; }
+		location ~ /\.(?!well-known/)|\.php\. { rewrite ^ /index.php last; }
 		location ~ \.php(/|$) { rewrite ^ /index.php last; }
 		location / { try_files $uri /index.php$is_args$args; }`)
 
@@ -283,6 +284,9 @@ func compareNextcloud(p *proxyPair) {
 		"/apps/files/ajax/list.php":            "/index.php ",
 		"/apps/theming/image/logo.png":         "/index.php ",
 		"/.well-known/webfinger":               "/index.php ",
+		"/.user.ini":                           "/index.php ",
+		"/apps/a/.env":                         "/index.php ",
+		"/index.php.bak":                       "/index.php ",
 		"/index.php/s/token":                   "/index.php /s/token",
 		"/status.php":                          "/status.php ",
 		"/cron.php":                            "/cron.php ",
@@ -306,7 +310,7 @@ func compareNextcloud(p *proxyPair) {
 	p.same(proxyRequest{secure: true, target: "/.well-known/caldav"}, "301 https://example.org/remote.php/dav/")
 
 	private := []string{
-		"/config/config.php", "/lib/base.php", "/console.php", "/occ", "/.user.ini", "/apps/a/.env", "/index.php.bak",
+		"/config/config.php", "/lib/base.php", "/console.php", "/occ",
 		"/data/alice/files/a.txt", "/data/alice/files/evil.php",
 	}
 	for _, target := range private {

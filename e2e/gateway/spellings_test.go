@@ -355,7 +355,6 @@ func testWebDAVSpellings(t *testing.T) {
 	}, false)
 	client := serveSite(site, "", sharesConfig)
 
-	// Rules do not see the Destination or the members of a collection, so only a share protects against those.
 	inShares := []string{
 		"/dav/docs", "/dav/docs/pub", "/dav/docs/pub/a.txt", "/dav/team", "/dav/team/staff", "/dav/team/staff/plan.txt", "/dav/escape/a.txt",
 	}
@@ -370,7 +369,7 @@ func testWebDAVSpellings(t *testing.T) {
 			requests = append(requests, spelledRequest{method: method, target: target, destination: "/dav/copy"})
 		}
 	}
-	for _, destination := range allSpellings(inShares...) {
+	for _, destination := range allSpellings(slices.Concat(inShares, byRules)...) {
 		requests = append(requests,
 			spelledRequest{method: "COPY", target: "/dav/assets/site.css", destination: destination},
 			spelledRequest{method: "MOVE", target: "/dav/assets/", destination: destination})

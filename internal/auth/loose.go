@@ -50,7 +50,7 @@ func (aa *authAction) loginOnce(r *router.Request, c Credentials, header string)
 	answered := false // the response already has the token that authenticates the server
 	for value := range r.Values(acceptanceKey{}) {
 		earlier := value.(*acceptance)
-		if earlier.header != header || (!loose && !earlier.loose) {
+		if earlier.header != header || (!loose && !earlier.loose && !r.TestsOtherPath()) {
 			continue
 		}
 

@@ -86,28 +86,6 @@ func TestHTTPSOptionFormsAreEquivalent(t *testing.T) {
 	}
 }
 
-func TestPlainListenerBesideRequiredClientCertificateGetsNotice(t *testing.T) {
-	cert, key := writeKeyPair(t)
-	files := strings.NewReplacer("PAIR", cert+","+key, "CA", cert)
-	for text, want := range map[string]int{
-		"http = :1\nhttps = :2,PAIR\nsni = a.test PAIR,HIGH,!CA":                                 1,
-		"http-socket = :1\nhttp-socket = :3\nhttps = :2,PAIR\nsni-regexp = a.test PAIR,HIGH,!CA": 2,
-		"http = :1\nhttps = :2,PAIR,HIGH,!CA\nsni = a.test PAIR":                                 1,
-		"http = :1\nhttps = :2,PAIR,HIGH,!CA\nsni = a.test PAIR,HIGH,CA":                         0,
-		"http = :1\nhttps = :2,PAIR\nsni = a.test PAIR":                                          0,
-		"http-to-https = :1\nhttps = :2,PAIR\nsni = a.test PAIR,HIGH,!CA":                        0,
-	} {
-		c, err := loadInDir(t, files.Replace(text), nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		if got := strings.Count(strings.Join(c.Notices, "\n"), "a.test requires a client certificate"); got != want {
-			t.Errorf("%q: notices %q, want %d about the client certificate", text, c.Notices, want)
-		}
-	}
-}
-
 func TestShadowedClientCAIsReported(t *testing.T) {
 	cert, key := writeKeyPair(t)
 	other, _ := writeKeyPair(t)

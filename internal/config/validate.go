@@ -43,7 +43,6 @@ func (ld *loader) validate() {
 	ld.noticeSandboxedStaticDirs()
 	ld.noticeStaticDirsInData()
 	ld.checkTrustedForwards()
-	ld.noticeClientCertBypass()
 	for _, err := range flattenErrors(errors.Join(possiblyShadowed, c.allListeners().CheckCertValidity())) {
 		at, err := ld.locateError(err, ld.seen["http-socket"])
 		ld.notice(at, "%v", err)

@@ -27,7 +27,7 @@ func (srv *Server) staticAction(missing func(*router.Request, error) router.Verd
 		gate := s.FileGate(args)
 		admitsIndex := indexAdmission(args, s)
 		return func(r *router.Request) router.Verdict {
-			name, err := fileName(r)
+			name, err := srv.expandName(r, gate, fileName)
 			if err != nil {
 				return missing(r, err)
 			}
@@ -130,7 +130,7 @@ func (srv *Server) fileAction(direct bool, missing func(*router.Request, error) 
 }
 
 func (f *fileSender) run(r *router.Request) router.Verdict {
-	name, err := f.name(r)
+	name, err := f.server.expandName(r, f.gate, f.name)
 	if err != nil {
 		return f.missing(r, err)
 	}
@@ -193,7 +193,7 @@ func (f *fileSender) setHeaders(r *router.Request, file *fileEntry) error {
 }
 
 // expiresAction builds the routing action expires:filename=|unix=,value=. It sets the Expires header to value seconds
-// after the file's modification time or the given Unix time.
+// after the file's modification time or the given Unix time. Without either, it counts from now, whereas uWSGI counts from 1970.
 func (srv *Server) expiresAction(args string, s *router.RuleScope) (router.Action, error) {
 	keys, err := s.ParseArgs(args, "filename", "file", "unix", "value")
 	if err != nil {
@@ -209,10 +209,15 @@ func (srv *Server) expiresAction(args string, s *router.RuleScope) (router.Actio
 	gate := s.FileGate(text)
 	unix := s.ParseTemplate(keys["unix"])
 	value := s.ParseTemplate(keys["value"])
+	fromNow := keys["unix"] == "" && !s.InUWSGISection()
 	return func(r *router.Request) router.Verdict {
 		at := time.Unix(router.ParseLeadingInt(unix.Expand(r)), 0)
+		if fromNow {
+			at = srv.cache.now()
+		}
+
 		if text != "" {
-			path, err := name(r)
+			path, err := srv.expandName(r, gate, name)
 			if err != nil {
 				return router.Next
 			}

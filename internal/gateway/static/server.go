@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/sys/fsgate"
@@ -18,6 +19,8 @@ type Server struct {
 	cfg         *compiledConfig
 	cache       *fileCache
 	warn        func(message string, attrs ...any)
+
+	loggedHidden atomic.Bool // see logHidden
 
 	mu       sync.Mutex
 	docroots map[string]*rootDir // nil after DisableCache
@@ -90,7 +93,7 @@ func (srv *Server) DirHandler(path string) func(*router.Request) {
 	return func(r *router.Request) {
 		mount, _ := r.Var("SCRIPT_NAME")
 		rest, _ := r.Var("PATH_INFO")
-		if !isGetOrHead(r) || !srv.tryFile(r, mount, rest, fileLocation{dir, rest}) {
+		if !isGetOrHead(r) || !srv.tryFile(r, mount, rest, fileLocation{dir, rest}, r.IsHiddenPath(rest)) {
 			router.NotFound(r)
 		}
 	}

@@ -30,6 +30,7 @@ type Config struct {
 	Maps          []Map    // static-map and static-map2
 	Docroot       bool     // check-static-docroot: also look in DOCUMENT_ROOT
 	SkipExt       []string // static-skip-ext: path suffixes that are never served as files
+	RunsScripts   bool     // a request can run a script, so the source of PHP scripts is not served
 	Index         []string // static-index: file names to try for a directory
 	Safe          []string // static-safe: directories that symlinks may point into
 	Untrusted     []string // absolute directories in which clients can store files; browsers must sandbox those files
@@ -92,6 +93,14 @@ type compiledMap struct {
 	whole  bool
 }
 
+// locate returns the location of the file for a URL path, of which rest follows the prefix.
+func (m *compiledMap) locate(urlPath, rest string) fileLocation {
+	if m.whole {
+		return fileLocation{m.root, urlPath}
+	}
+	return fileLocation{m.root, rest}
+}
+
 func (c Config) compile() (*compiledConfig, error) {
 	config := &compiledConfig{Config: c}
 	for _, dir := range c.CheckDirs {
@@ -139,8 +148,9 @@ func (srv *Server) TryServe(r *router.Request) bool {
 		return false
 	}
 
+	hidden := r.IsHiddenPath(urlPath)
 	for _, dir := range config.checks {
-		if srv.tryFile(r, "", urlPath, fileLocation{dir, urlPath}) {
+		if srv.tryFile(r, "", urlPath, fileLocation{dir, urlPath}, hidden) {
 			return true
 		}
 	}
@@ -148,19 +158,13 @@ func (srv *Server) TryServe(r *router.Request) bool {
 	for i := range config.maps {
 		m := &config.maps[i]
 		rest, ok := pathutil.CutPrefix(urlPath, m.prefix)
-		if !ok {
-			continue
-		}
-		if m.whole {
-			rest = urlPath
-		}
-		if srv.tryFile(r, "", urlPath, fileLocation{m.root, rest}) {
+		if ok && srv.tryFile(r, "", urlPath, m.locate(urlPath, rest), hidden && r.IsHiddenPath(rest)) {
 			return true
 		}
 	}
 
 	if root, ok := r.Var("DOCUMENT_ROOT"); ok && config.Docroot && root != "" {
-		return srv.tryFile(r, "", urlPath, fileLocation{srv.docroot(root), urlPath})
+		return srv.tryFile(r, "", urlPath, fileLocation{srv.docroot(root), urlPath}, hidden || r.IsHiddenDir(root))
 	}
 	return false
 }
@@ -202,8 +206,13 @@ func redirect(r *router.Request, location string) {
 }
 
 // tryFile serves the file at location, or the index file if location is a directory. It reports whether it responded.
-// mount and rest together are the URL path that location was derived from.
-func (srv *Server) tryFile(r *router.Request, mount, rest string, location fileLocation) bool {
+// mount and rest together are the URL path that location was derived from. A hidden file counts as missing.
+func (srv *Server) tryFile(r *router.Request, mount, rest string, location fileLocation, hidden bool) bool {
+	if hidden {
+		srv.logHidden(r, location.root.gate, location)
+		return false
+	}
+
 	file, index, err := srv.findFile(r, location.root.gate, location)
 	if errors.Is(err, fsgate.ErrRefused) {
 		r.Fail(err)
@@ -234,10 +243,14 @@ func lacksSlash(r *router.Request, dir string) bool {
 	return isGetOrHead(r) && !strings.HasSuffix(dir, "/") && !strings.HasSuffix(r.HTTP.URL.Path, "/")
 }
 
-// findFile returns the file at location or the index file of the directory at location, or nil if there is none or
-// static-skip-ext excludes it. index is the static-index that was used, if any. The error is nil unless gate refuses
-// the request, or the node may not read the file.
+// findFile returns the file at location or the index file of the directory at location, or nil if there is none, it is
+// a script, or static-skip-ext excludes it. index is the static-index that was used, if any. The error is nil unless gate
+// refuses the request, or the node may not read the file.
 func (srv *Server) findFile(r *router.Request, gate *fsgate.Gate, location fileLocation) (_ *fileEntry, index string, err error) {
+	if srv.cfg.hidesSource(location) {
+		return nil, "", nil
+	}
+
 	file := srv.cache.lookup(r, gate, location, srv.cfg.safe, false)
 	switch {
 	case file.err == nil:
@@ -247,6 +260,10 @@ func (srv *Server) findFile(r *router.Request, gate *fsgate.Gate, location fileL
 	case errors.Is(file.err, errDirectory):
 		for _, index := range srv.cfg.Index {
 			file := srv.cache.lookup(r, gate, fileLocation{location.root, path.Join(location.name, index)}, srv.cfg.safe, true)
+			if file.err == nil && srv.cfg.RunsScripts && isScriptSource(index) {
+				file.close()
+				return nil, "", nil
+			}
 			if file.err == nil {
 				return srv.cfg.unlessSkipped(file), index, nil
 			}

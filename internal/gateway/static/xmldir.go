@@ -26,7 +26,7 @@ func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action
 	gate := s.FileGate(args)
 	followsPath := endsWithPath.MatchString(args)
 	return func(r *router.Request) router.Verdict {
-		name, err := fileName(r)
+		name, err := srv.expandName(r, gate, fileName)
 		if err != nil {
 			return notFound(r, err)
 		}
@@ -35,7 +35,7 @@ func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action
 		if err := r.EnterFileGate(gate, name.Path); err != nil {
 			return r.Fail(err)
 		}
-		body, err := srv.listDir(gate, srv.locate(name), path)
+		body, err := srv.listDir(r, gate, srv.locate(name), path)
 		gate.Leave()
 		if err != nil {
 			return notFound(r, err)
@@ -56,7 +56,7 @@ func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action
 }
 
 // listDir returns the listing of the directory at location for the URL path. The caller holds a place in gate.
-func (srv *Server) listDir(gate *fsgate.Gate, location fileLocation, path string) ([]byte, error) {
+func (srv *Server) listDir(r *router.Request, gate *fsgate.Gate, location fileLocation, path string) ([]byte, error) {
 	dir, err := location.open(srv.cfg.safe, srv.cache.now())
 	if err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func (srv *Server) listDir(gate *fsgate.Gate, location fileLocation, path string
 
 	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool {
 		gate.Progress()
-		return srv.cfg.Protected.ContainsPath(pinned + "/" + e.Name())
+		return r.IsHiddenPath(e.Name()) || srv.cfg.Protected.ContainsPath(pinned+"/"+e.Name())
 	})
 	return xmlListing(gate, path, entries), nil
 }

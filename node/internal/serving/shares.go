@@ -55,6 +55,18 @@ func (s *Stack) serveShare(r *router.Request) {
 		return
 	}
 
+	reach := s.Shares.Reach(r.HTTP, path)
+	for _, other := range reach.Paths {
+		if !r.AdmitsOtherPath(other) {
+			return
+		}
+	}
+	for _, dir := range reach.Trees {
+		if !r.AdmitsPathsBelow(dir) {
+			return
+		}
+	}
+
 	user, _ := r.Var("REMOTE_USER")
 	s.Shares.Serve(r, r.HTTP, path, user)
 }

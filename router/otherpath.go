@@ -1,0 +1,224 @@
+package router
+
+import (
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/cohortd/cohort/router/internal/pcre"
+)
+
+// A WebDAV request can affect other paths than its own: its Destination, and the members of a collection. The client must pass
+// the logins and denials that a request for such a path would reach. The router finds them by walking the route chain again, so
+// that exemptions, flags and the order of logins count. The walk can only refuse the request: it debits no limit, and the
+// request keeps its user and its variables.
+
+// AdmitsOtherPath reports whether the request also passes the logins and denials for path, which is decoded and includes
+// SCRIPT_NAME. If not, a rule has responded.
+func (r *Request) AdmitsOtherPath(path string) bool { return r.admitsOther(path, nil) }
+
+// AdmitsPathsBelow is like [Request.AdmitsOtherPath], for the paths below dir that the literal prefix of a rule names. dir ends in
+// a slash. It does not matter whether those paths exist.
+func (r *Request) AdmitsPathsBelow(dir string) bool {
+	type probe struct{ path, test string }
+	done := map[probe]bool{}
+	forms := slices.Compact([]string{dir, r.asRequested(dir)})
+
+	outlines := r.router.request.outlines
+	for i := range outlines {
+		o := &outlines[i]
+		for _, rest := range o.names.below(r, forms) {
+			path := dir + rest
+
+			// An exemption for the directory itself does not cover its members.
+			if member := strings.TrimSuffix(path, "/") + "/x"; o.names.matches(r, member) {
+				path = member
+			}
+
+			if !done[probe{path, o.Test}] && !r.admitsOther(path, o) {
+				return false
+			}
+			done[probe{path, o.Test}] = true
+		}
+	}
+	return true
+}
+
+// TestsOtherPath reports whether [Request.AdmitsOtherPath] is running the current rule. A login may then have consumed the
+// credentials.
+func (r *Request) TestsOtherPath() bool { return r.testsOtherPath }
+
+// asRequested removes from path the prefix that a rule or a reverse proxy has added to the client's own path.
+func (r *Request) asRequested(path string) string {
+	script, _ := r.Var("SCRIPT_NAME")
+	added, ok := strings.CutSuffix(script+r.currentPath(), r.OriginalPath())
+	if !ok || !strings.HasPrefix(path, added+"/") {
+		return path
+	}
+	return path[len(added):]
+}
+
+// admitsOther walks the route chain for path. If named is not nil, path only stands for the paths that the pattern of that rule
+// names. The pattern then counts as matching, and other denials by path do not apply.
+func (r *Request) admitsOther(path string, named *ruleOutline) bool {
+	requested := r.asRequested(path)
+	actual := r.vars
+	defer r.enterOtherPath()()
+	r.AddVar("PATH_INFO", requested)
+	r.AddVar("REQUEST_URI", r.otherURI(requested))
+
+	verdict := r.walkOutlines(func(o *ruleOutline) Verdict {
+		denies := (o.refuses() || errorStatusAction.MatchString(o.Action)) && !o.authenticates()
+		isNamed := named != nil && o.Subject == named.Subject && o.Test == named.Test
+		runs := denies || o.authenticates() || o.jumps() || o.assigns
+		switch {
+		case runs && isNamed && o.want:
+			return o.act(r)
+		case runs && isNamed:
+		case denies && named != nil && (o.testsPath || o.testsURI):
+		case runs:
+			return o.runRule(r)
+		case o.rewritesPath && o.passes(r): // path is already the result
+			script, _ := r.Var("SCRIPT_NAME")
+			r.AddVar("PATH_INFO", strings.TrimPrefix(path, script))
+			if o.continues {
+				return Continue
+			}
+		case len(o.setVars) > 0 && !o.rewritesURI && o.passes(r): // an action such as cacheinc: must not run twice
+			for _, v := range actual {
+				if slices.Contains(o.setVars, v.name) {
+					r.AddVar(v.name, v.value)
+				}
+			}
+		}
+		return Next
+	})
+
+	if verdict == Break {
+		r.Source = SourceRules
+		r.router.log.Debug("rule refused another path that the request affects", "path", r.pathInfo(), "other_path", path)
+	}
+	return verdict != Break
+}
+
+func (o *ruleOutline) authenticates() bool {
+	return o.access == accessLogin || o.access == accessLoginNext
+}
+
+// otherURI returns the URI of a request for path with the current query.
+func (r *Request) otherURI(path string) string {
+	query, _ := r.Var("QUERY_STRING")
+	return (&url.URL{Path: path, RawQuery: query}).RequestURI()
+}
+
+// enterOtherPath hides what the rules have done to the request, until restore is called.
+func (r *Request) enterOtherPath() (restore func()) {
+	vars := r.vars
+	added := slices.Clone(r.added)
+	changes := r.changes
+	login := r.login
+	missed := r.missed
+	withheld := r.withheld
+
+	// The variables keep their indexes, which are the keys of their masks.
+	r.vars = slices.Clone(vars)
+	for i := r.initialVars; i < len(vars); i++ {
+		if slices.Contains(r.router.varUsage.set, vars[i].name) {
+			r.vars[i].name = ""
+		}
+	}
+
+	r.login = loginMatch{}
+	r.missed = nil
+	r.withheld = nil
+	r.testsOtherPath = true
+
+	return func() {
+		r.values = slices.DeleteFunc(r.values, func(v keyValue) bool { return describesVarFrom(v.key, len(vars)) })
+		r.vars = vars
+		r.changes = changes
+		r.login = login
+		r.missed = missed
+		r.withheld = withheld
+		r.testsOtherPath = false
+		if r.status == 0 { // a refusal may need its headers
+			r.added = added
+		}
+	}
+}
+
+// describesVarFrom reports whether key is that of a request value about a variable whose index is at least first.
+func describesVarFrom(key any, first int) bool {
+	switch index := key.(type) {
+	case decodedMaskKey:
+		return int(index) >= first
+	case copyKey:
+		return int(index) >= first
+	}
+	return false
+}
+
+// namedPaths holds the literal prefixes of a test that compares the path with a pattern.
+type namedPaths struct {
+	subject  Template
+	pattern  *pcre.Regexp
+	prefixes []string // decoded
+}
+
+// namedPaths returns the prefixes of the rule's test, or nil if it has none.
+func (s *RuleScope) namedPaths() *namedPaths {
+	c, ok := s.rule.comparison()
+	if !ok {
+		return nil
+	}
+
+	prefixes := pcre.Prefixes(c.pattern)
+	if len(prefixes) == 0 {
+		return nil
+	}
+	if readsVar(c.subject, "REQUEST_URI") {
+		for i, prefix := range prefixes {
+			prefixes[i], _, _ = strings.Cut(prefix, "?")
+			prefixes[i] = string(appendDecoded(nil, prefixes[i], false))
+		}
+	}
+
+	scope := *s // the test has already produced the notices
+	pattern, _ := pcre.Compile(c.pattern)
+	if pattern == nil {
+		return nil
+	}
+	return &namedPaths{subject: scope.ParseTemplate(c.subject), pattern: pattern, prefixes: prefixes}
+}
+
+// subjectFor returns the text that the test compares for a path, such as the Host followed by that path.
+func (n *namedPaths) subjectFor(r *Request, path string) (text string) {
+	r.withVar("PATH_INFO", path, func() {
+		r.withVar("REQUEST_URI", path, func() { text = n.subject.Expand(r) })
+	})
+	return text
+}
+
+// below returns the rest of each prefix that starts with one of the forms of a directory's path, in any case. n may be nil.
+func (n *namedPaths) below(r *Request, forms []string) (rests []string) {
+	if n == nil {
+		return nil
+	}
+
+	for _, dir := range forms {
+		start := lowerText(n.subjectFor(r, dir))
+		for _, prefix := range n.prefixes {
+			if strings.HasPrefix(lowerText(prefix), start) {
+				rests = append(rests, prefix[len(start):])
+			}
+		}
+	}
+	return rests
+}
+
+func (n *namedPaths) matches(r *Request, path string) bool {
+	return slices.ContainsFunc([]string{path, r.asRequested(path)}, func(form string) bool {
+		is, _ := r.matchRegexp(n.pattern, n.subjectFor(r, form), false) // after a timeout, the prefix itself is tested
+		return is
+	})
+}
