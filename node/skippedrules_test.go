@@ -235,6 +235,7 @@ func TestCheckRefusesAccessRuleThatEarlierRuleShadows(t *testing.T) {
 		"route = ^/api/$ PROXY & route = ^/api/admin LOGIN":                                       "",
 		"route = ^/api/[a-c] PROXY & route = ^/api/admin LOGIN":                                   "",
 		"route = ^/api/ return:410 & route = ^/api/admin LOGIN":                                   "",
+		"route-run = file:filename=/srv/down.html,status=503 & route = ^/api/admin LOGIN":         "",
 		"route = ^/api/ redirect:/v2 & route = ^/api/admin LOGIN":                                 "",
 		"route = ^/api/ static-next:/srv${PATH_INFO} & route = ^/api/admin LOGIN":                 "",
 		"route-run = PROXY & route-run = return:403":                                              "",

@@ -152,6 +152,7 @@ type loosePath struct {
 	negated    bool
 	skipsPlain bool // the exact test decides about a plain PATH_INFO, which most requests have
 	groups     bool
+	screens    bool // the pattern searches the URI for text, instead of naming a path
 }
 
 // loosePathTest returns a Condition that is true if the rule applies to another spelling of the path, or nil.
@@ -170,6 +171,7 @@ func (s *RuleScope) loosePathTest(notFound bool) Condition {
 		if t.negated || exemptsEncodedText {
 			return nil
 		}
+		t.screens = !strings.Contains(c.pattern, "^/")
 	}
 
 	if c.subject != "${"+t.variable+"}" {
@@ -224,6 +226,9 @@ func (t *loosePath) applies(r *Request) (bool, error) {
 }
 
 func (t *loosePath) appliesTo(r *Request, s *spelling) (bool, error) {
+	if t.screens {
+		s = s.reencoded()
+	}
 	if t.subject != nil {
 		s = new(t.expand(r, s.text))
 	}

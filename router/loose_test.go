@@ -142,6 +142,10 @@ func TestAccessRuleOnURIAlsoMatchesNormalizedPath(t *testing.T) {
 		`route-uri = ^/a\?do=x$ return:403`:                          `/%41/?do=x:403 /A?do=X:200 /a?do=%78:200 /A?do=x/:200`,
 		`route-uri = ^/a(\?|$) return:403`:                           `/a/:403 /a/?b:403 /a/b:200`,
 		`route-uri = ^/u/[^/]+$ return:403`:                          `/%75/1%2Fx:403`,
+		`route-uri = [^\x20-\x7e] return:403`:                        `/Z%C3%BCrich:200 /@scope%2fpkg:200`,
+		`route-uri = [\s<] return:403`:                               `/My%20File.pdf:200 /a%3Cb:200`,
+		`route-uri = \.env return:403`:                               `/My%20Site/%2Eenv:403`,
+		`route-uri = ^/a\sb return:403`:                              `/a%20b:403`,
 		`route-uri = DROP return:403`:                                `/a?DROP:403 /A?drop:200`,
 		`route-uri = // return:403`:                                  `/a//b:403 /a/b:200`,
 		`route-uri = ^/(?!a%20b) return:403`:                         `/a%20b:200`,
@@ -174,8 +178,17 @@ func TestAccessRuleForGetCoversHead(t *testing.T) {
 // exempt, and must be admitted by (?-i) unless it matches as written.
 func TestRandomDenialsCoverEverySpelling(t *testing.T) {
 	segments := [][2]string{
-		{"api", "api"}, {"Admin", "Admin"}, {"(a|bc)", "bc"}, {`v\d+`, "v12"}, {"[^/]+", "x1"}, {"[^/]+", "x%2Fy"}, {"[a-z]{2}", "de"},
-		{`f\.php`, "f.php"}, {"(?!open)[a-z]+", "shut"}, {"(?:x)?y", "y"}, {".+", "p/q"},
+		{"api", "api"},
+		{"Admin", "Admin"},
+		{"(a|bc)", "bc"},
+		{`v\d+`, "v12"},
+		{"[^/]+", "x1"},
+		{"[^/]+", "x%2Fy"},
+		{"[a-z]{2}", "de"},
+		{`f\.php`, "f.php"},
+		{"(?!open)[a-z]+", "shut"},
+		{"(?:x)?y", "y"},
+		{".+", "p/q"},
 	}
 	registry := Builtins().With(Registry{Handler: func(r *Request) { r.WriteHeader(http.StatusOK) }})
 	random := rand.New(rand.NewPCG(1, 2))

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"fmt"
 	"strings"
 
 	"github.com/cohortd/cohort/router/internal/pcre"
@@ -64,6 +65,33 @@ type spelling struct {
 	text, lower string
 	pathLength  int  // the query follows
 	untested    bool // the exact test has not seen text
+}
+
+// mustEncode reports whether a correct client percent-encodes c in a path.
+func mustEncode(c rune) bool { return c <= ' ' || c > '~' || strings.ContainsRune(`"<>`, c) }
+
+// reencoded returns s with the bytes of its path encoded that no correct client sends as they are. A rule that refuses such
+// bytes in the URI must not refuse their encoding.
+func (s *spelling) reencoded() *spelling {
+	path, query := s.text[:s.pathLength], s.text[s.pathLength:]
+	if !strings.ContainsFunc(path, mustEncode) {
+		return s
+	}
+
+	var encoded []byte
+	for _, c := range []byte(path) {
+		switch {
+		case c == pcre.EncodedSlash[0]:
+			encoded = append(encoded, "%2F"...)
+		case mustEncode(rune(c)):
+			encoded = fmt.Appendf(encoded, "%%%02X", c)
+		default:
+			encoded = append(encoded, c)
+		}
+	}
+
+	text := string(encoded) + query
+	return &spelling{PathTraits: s.PathTraits, text: text, lower: lowerText(text), pathLength: len(encoded)}
 }
 
 // spellingCache holds the spellings of one value of a variable.

@@ -18,9 +18,13 @@ type shadow struct {
 // prefixPattern matches a pattern that is only a literal prefix, with the usual ways to match the rest of the path.
 var prefixPattern = regexp.MustCompile(`^(\(\?-?i\))?\^(/(?:[\w/-]|\\\.)*)(\(/\|\$\)|\(\$\|/\)|(?:\.\*|\(\.\*\))\$?)?$`)
 
+// errorStatusArg matches an action that sends a file with an error status, such as a maintenance page.
+var errorStatusArg = regexp.MustCompile(`^(send)?file[\w-]*:(.*,)?status=[45]`)
+
 // newShadow returns the shadow of rules[i], or nil if it has none.
 func newShadow(r *ruleRole, i int) *shadow {
-	if r.UWSGI || (!r.serves() && len(r.targets) != 1 && !r.satisfiesLaterLogins()) {
+	servesContent := r.serves() && !errorStatusArg.MatchString(r.Action)
+	if r.UWSGI || (!servesContent && len(r.targets) != 1 && !r.satisfiesLaterLogins()) {
 		return nil
 	}
 	if r.matchesAll() {

@@ -298,7 +298,7 @@ func (c *skipCheck) try(b *branch, e *evasion, goal *ruleModel) *ruleModel {
 // describe returns the message for an evasion, with a safe form of the rule.
 func (b *branch) describe(e evasion, guard *ruleModel) string {
 	const (
-		anyPath     = `let it match every spelling, as in (?i)^/admin`
+		anyPath     = `let it match every spelling, as (?i)^/admin does, which ignores case and has no $`
 		anyHost     = `let it match every spelling, as in (?i)^a\.test\.?(:\d*)?$`
 		exactPath   = `; if the application distinguishes case and a final slash, start the pattern with (?-i)`
 		noScript    = `exempt no script, as in ^(?!.*\.php/).*\.css$ last:`
@@ -317,7 +317,7 @@ func (b *branch) describe(e evasion, guard *ruleModel) string {
 		remedy = otherFields
 	case e.variation == variesHost:
 		how = fmt.Sprintf("the Host differently, as in %q for %q", e.spelled.host, e.plain.host)
-		remedy = anyHost
+		remedy = anyHost + "; the key of a limit can use ${HTTP_HOST} itself"
 	case e.variation == variesSuffix || (isException && scriptName.MatchString(e.plain.path)):
 		remedy = noScript
 		if strings.HasSuffix(e.plain.path, ".cgi") {

@@ -47,7 +47,7 @@ func (srv *Server) expandName(r *router.Request, gate *fsgate.Gate, expand nameT
 
 var (
 	// scriptExtension matches the names of PHP scripts and their backups, such as a.php~, a.php.bak and a.php_old.
-	scriptExtension = regexp.MustCompile(`\.(php|phtml)([^a-z]|$)`)
+	scriptExtension = regexp.MustCompile(`\.(phps?|phtml)(bak|old|orig|save)?([^a-z]|$)`)
 
 	// assetExtensions end the names of files that are only named after a script, such as mode.php.js.
 	assetExtensions = strings.Fields(".js .mjs .css .map .html .htm .svg .png .jpg .jpeg .gif .webp .avif .ico .pdf .woff .woff2")
@@ -81,11 +81,24 @@ func (srv *Server) MapsScript(r *router.Request) bool {
 			m := &srv.cfg.maps[i]
 			rest, ok := pathutil.CutPrefix(urlPath, m.prefix)
 			if ok && m.prefix != "" && (srv.cfg.namesScript(rest) || srv.hasIndexScript(r, m.locate(urlPath, rest))) {
+				srv.logMappedScript(m)
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// HandlerMapsScript is like MapsScript, for a request that has passed all rules. Its upstream may run no scripts, although a rule does.
+func (srv *Server) HandlerMapsScript(r *router.Request) bool {
+	return srv.cfg.HandlerRunsScripts && srv.MapsScript(r)
+}
+
+// logMappedScript logs the first script that MapsScript refuses, because it may be an application rather than an upload.
+func (srv *Server) logMappedScript(m *compiledMap) {
+	if !srv.loggedScript.Swap(true) {
+		srv.warn("security: refused to run a script below a static-map; if it is no upload, set static-skip-ext = .php", "prefix", m.prefix)
+	}
 }
 
 // namesScript reports whether a segment of a path is a script, after which a PATH_INFO may follow. php-fpm also runs archives.

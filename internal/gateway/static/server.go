@@ -21,6 +21,7 @@ type Server struct {
 	warn        func(message string, attrs ...any)
 
 	loggedHidden atomic.Bool // see logHidden
+	loggedScript atomic.Bool // see logMappedScript
 
 	mu       sync.Mutex
 	docroots map[string]*rootDir // nil after DisableCache

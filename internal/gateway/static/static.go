@@ -41,6 +41,8 @@ type Config struct {
 	CacheBytes    int64 // size of the in-memory file cache in bytes; 0 means 32 MiB, negative disables it
 
 	Protected *pathutil.Protected // files that are never served
+
+	HandlerRunsScripts bool // like RunsScripts, for a request that passes all rules
 }
 
 // Map maps the URL paths under a prefix to a directory, or one path to a file.

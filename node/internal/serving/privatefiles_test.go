@@ -2,8 +2,10 @@ package serving
 
 import (
 	"bytes"
+	"io"
 	"log/slog"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -26,7 +28,7 @@ func wantOutcomesIn(t *testing.T, dir, lines string, want map[string]string) {
 }
 
 func TestStaticDirectoriesSendNoScriptBesideScriptUpstream(t *testing.T) {
-	const sources = "a.php b.PHP a.phtml a.php.bak a.php~ a.php_old a.PHP.1 a.phtml.orig a.php.gz"
+	const sources = "a.php b.PHP a.phtml a.php.bak a.php~ a.php_old a.PHP.1 a.phtml.orig a.php.gz a.phps a.phpbak"
 	dir := writeNamedFiles(t, sources+" kit/index.php mode.php.js a.phpstorm chart.php/a.css")
 
 	for handler, p := range staticHandlers {
@@ -69,6 +71,12 @@ func TestScriptBelowStaticMapNeverRuns(t *testing.T) {
 			"/up/a.php": "ran /up/a.php", "/up/kit/": "ran /up/kit/index.php",
 		})
 	}
+
+	// A rule for another path is no reason to keep requests from an upstream that runs no scripts.
+	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "proxied") }))
+	defer upstream.Close()
+	wantOutcomesIn(t, dir, "static-map = /up=TREE/up\nroute = ^/other/ fcgi:FPM\nhttp-to = http:"+upstream.Listener.Addr().String(),
+		map[string]string{"/up/kit/": "proxied", "/up/a.php": "proxied"})
 
 	const share = "static-map = /up=TREE/up\nwebdav-mount = /up=TREE/up\nroute = ^/up/ setmodifier1:35\n"
 	wantOutcomesIn(t, dir, share+phpPool, map[string]string{"/up/a.php": "up/a.php"})

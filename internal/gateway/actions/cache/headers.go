@@ -27,7 +27,7 @@ var securityHeaders = []string{
 
 const (
 	// headerMark is the high byte of the flags of a page that has headers. It distinguishes them from the flags of memcached
-	// clients. The other three bytes are the hash.
+	// clients. The next two bytes are the hash. The low byte is 0, because those clients read it as the type of the value.
 	headerMark = 0xc5
 
 	headerKeyPrefix = "\nheaders "
@@ -61,6 +61,7 @@ func addHeaders(header http.Header, encoded []byte) {
 func headerFlags(encoded []byte) uint32 {
 	sum := sha256.Sum256(encoded)
 	sum[0] = headerMark
+	sum[3] = 0
 	return binary.BigEndian.Uint32(sum[:])
 }
 
