@@ -149,6 +149,8 @@ func (c *simCluster) add(i int, options ...machineOption) *simMachine {
 	b.cfg = &config.Config{
 		Node: b.name, Caches: []cache.Spec{{Name: "c", Items: 100_000}}, Legions: []legion.Config{c.legion},
 		Cluster: cluster.Config{Name: "test", Node: b.name, Expect: c.expect, Secret: testSecret},
+
+		DaemonUser: config.DaemonUser{Name: "node"}, // the node's own, whichever user runs the test
 	}
 
 	b.cfg.Legions[0].Valor = int64(10 * i)

@@ -149,7 +149,7 @@ func addRequestPlans(s *faultSchedule) workload {
 	w := &requestPlanWorkload{limitClients: newLimitClients(s), n: oneOf(s.rng, 10, 64+s.rng.IntN(400)), period: time.Duration(1+s.rng.IntN(6)) * time.Second}
 	d := s.addLimit(fmt.Sprintf("name=paid,rate=%d/%v,cost=$2,plan=${PLAN}", w.n, w.period), fmt.Sprintf("name=pro,rate=%d/%v", 3*w.n, w.period))
 	w.allowance = int(d.Allowance())
-	s.addRule("^/pro/", "addvar:PLAN=pro")
+	s.addRule("(?i)^/pro/", "addvar:PLAN=pro")
 	s.addRule("^/pro/(.*)/(.*)", "limit:paid")
 	return w
 }

@@ -79,7 +79,7 @@ func TestWitnessCausesNoticeOnlyForSettingsOfGranter(t *testing.T) {
 
 func TestWitnessShowsFloatingAddress(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		all := w.startReady(3, withWitness("", ""))
+		all := w.startReady(3, withDisk, withWitness("", ""))
 		for _, b := range all[1:] { // a node that starts with the address would need CAP_NET_ADMIN
 			b.cfg.VIPs = []config.LegionVIP{{Legion: "blue", Address: vip.Address{Prefix: netip.MustParsePrefix("192.0.2.100/24"), Interface: "lo"}}}
 			b.upgrade(0)

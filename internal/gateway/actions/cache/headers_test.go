@@ -62,7 +62,8 @@ func TestPagesShareOneHeaderItemThatOutlivesThem(t *testing.T) {
 
 func TestReplicatedCacheSkipsPageWithPolicy(t *testing.T) {
 	isHit := headerSite(t, newFakeBackend(nil), "Content-Security-Policy", "sandbox")
-	if isHit("/?60") || isHit("/?60") {
+	isHit("/?60") // the first request would store the page
+	if isHit("/?60") {
 		t.Error("the page is stored where an earlier release would serve it without its policy")
 	}
 }
