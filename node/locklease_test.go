@@ -48,9 +48,8 @@ func TestLockLostIsRecordedOnceIfHolderReleasesBeforeExpiry(t *testing.T) {
 			runSim(t, func(w *simCluster) {
 				users, leader, a, b := startLocks(w, withDisk)
 				holder := users.hold(a, "holder", lock.Options{MinHold: hold})
-				killed := time.Now()
-				a.kill() // in a new cluster, this can take seconds
-				time.Sleep(3600*time.Millisecond - time.Since(killed))
+				a.kill()
+				time.Sleep(3600 * time.Millisecond)
 				restarted := time.Now()
 				a.start()
 

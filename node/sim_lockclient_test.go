@@ -243,6 +243,7 @@ const (
 func startLocks(w *simCluster, options ...machineOption) (users *lockUsers, leader, a, b *simMachine) {
 	all := w.start(3, append(options, func(b *simMachine) { b.cfg.Legions = nil })...)
 	w.eventually(20*time.Second, "all are voters", func() bool { return w.voters(all...) == 3 && w.leader("control") != nil })
+	time.Sleep(2 * time.Second) // a machine that is killed in its first second can take seconds to restart
 	leader = w.leader("control")
 	followers := w.others(leader)
 	return &lockUsers{w: w, name: "job"}, leader, followers[0], followers[1]
