@@ -422,7 +422,10 @@ func (c *Client) Settings(limit string, after Key, n int) (page []Setting) {
 // Stats describes the table of a limit in the local replica.
 func (c *Client) Stats(limit string) (s Stats) {
 	c.replica.readTable(limit, func(t *table) {
-		s = Stats{Keys: t.evictable(), Overrides: t.settings.overrides, Plans: maps.Clone(t.settings.plans), Evictions: t.evictions}
+		s = Stats{
+			Keys: t.evictable(), Overrides: t.settings.overrides, Plans: maps.Clone(t.settings.plans), Evictions: t.evictions,
+			Holders: len(t.holders),
+		}
 	})
 	return s
 }

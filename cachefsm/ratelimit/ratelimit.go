@@ -267,4 +267,5 @@ type Stats struct {
 	Overrides int
 	Plans     map[string]int // number of keys that are assigned to each plan
 	Evictions uint64         // keys that were removed before they expired, to make room
+	Holders   int            // nodes whose allowance is reserved, including lost ones
 }

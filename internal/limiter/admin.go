@@ -62,7 +62,7 @@ func (l *Limiter) List() []api.Limit {
 		stats := l.cluster.Counts.Stats(lim.Name)
 		s := api.Limit{
 			Name:              lim.Name,
-			Definition:        lim.String(),
+			Definition:        lim.text(),
 			Key:               lim.Key,
 			Mode:              lim.mode(),
 			Unavailable:       string(lim.Unavailable),
@@ -85,7 +85,9 @@ func (l *Limiter) List() []api.Limit {
 			AllowedFromMemory: lim.allowedFromMemory.Load(),
 			Allowance:         lim.Allowance(),
 			AllowanceRefused:  lim.policy.allowances.Refused(lim.Name),
-			HeldBack:          l.heldBack(lim),
+		}
+		if stats.Holders > 0 {
+			s.HeldBack = l.heldBack(lim)
 		}
 
 		s.Rates, s.Concurrency = splitRates(lim.Rates)
