@@ -12,6 +12,7 @@ import { renderCertificates, renderCrons, renderLocks, renderUpstreams } from ".
 import { capitalize, icon, loading, time } from "./ui.js";
 
 const storageKey = "cohort-token";
+const maxDrawPause = 2000; // in milliseconds
 const wrongToken = "This node does not accept that token.";
 const revokedToken = "This node no longer accepts your token. Log in with a current one.";
 const sections = { health: renderHealth, nodes: renderNodes, legions: renderLegions, daemons: renderDaemons, limits: renderLimits };
@@ -40,11 +41,33 @@ async function logIn(token, ifRejected) {
   const cluster = new Cluster(own, scope);
   render(cluster);
   cluster.watch({
-    onChange: () => render(cluster),
+    onChange: paced(() => {
+      if (!own.closed) render(cluster);
+    }),
     onRevoked: () => logOut(revokedToken),
     onNewScope: () => logIn(token, revokedToken),
     limitsOnScreen,
   });
+}
+
+// paced returns a function that schedules draw, and merges the calls that arrive until then. With hundreds of limits, drawing after
+// every response would leave the browser no time for input and for further responses.
+function paced(draw) {
+  const pauseFactor = 4; // the pause after drawing, as a multiple of its duration
+  let scheduled = false;
+  let notBefore = 0;
+  const run = () => {
+    scheduled = false;
+    const start = performance.now();
+    draw();
+    const end = performance.now();
+    notBefore = end + Math.min(pauseFactor * (end - start), maxDrawPause);
+  };
+  return () => {
+    if (scheduled) return;
+    scheduled = true;
+    setTimeout(run, notBefore - performance.now());
+  };
 }
 
 // withScopeHint adds advice to the message for a rejected token that was copied from the configuration with its scope.
