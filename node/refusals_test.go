@@ -152,6 +152,22 @@ func TestOnlySlightlyEarlyRequestsAreHeld(t *testing.T) {
 	})
 }
 
+// A client that obeys the Retry-After of one node can be slightly early for another, whose estimate of cluster time is behind.
+func TestEarlyRequestIsHeldIfClientPausedAfterItsRefusal(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		b := startDelayed(w, "name=long,rate=640/5s")[0]
+		d, err := b.running().limiter.Check(w.t.Context(), "long", api.LimitCheckRequest{Key: "k", Cost: new(int64(640))})
+		if err != nil || !d.Allowed {
+			w.t.Fatalf("debit: %+v, %v", d, err)
+		}
+
+		time.Sleep(3900 * time.Millisecond)
+		b.wantResponse("/long/k", 429)
+		time.Sleep(time.Second)
+		b.wantResponse("/long/k", 200)
+	})
+}
+
 func TestWaitingRequestUsesNothingOfOtherLimits(t *testing.T) {
 	for _, shared := range []string{"rate=10/s", "concurrency=4"} {
 		for _, delay := range []time.Duration{time.Millisecond, 40 * time.Millisecond} { // the second stands for a slow disk

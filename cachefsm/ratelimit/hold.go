@@ -13,12 +13,16 @@ import (
 // It determines the replicated state, through account.warrantsBlock.
 const maxHold = 150 * time.Millisecond
 
+// minRetryAfter is the shortest pause of a client that obeys Retry-After. Such a client can still be early, because the nodes'
+// estimates of cluster time differ by milliseconds.
+const minRetryAfter = time.Second
+
 // Hold delays a refused request until it may fit, and reports whether it has done so. The caller must then decide the
 // request again, with new checks; Hold books and admits nothing. Otherwise the refusal is final.
 //
 // A request is held only if sliding windows of limits with an allowance are all that refuses it, and if it fits in them within
-// 150 ms. A key that this node has refused during the last period is over its limit, and is not held. Holds share the pool
-// and the budget of Client.Confirm.
+// 150 ms. A key that this node has just refused, within both the last period and minRetryAfter, is over its limit, and is not
+// held. Holds share the pool and the budget of Client.Confirm.
 func (as *Allowances) Hold(ctx context.Context, checks []Check, refusal Decision, budget *Confirmation) bool {
 	if budget.deadline.IsZero() {
 		*budget = refusal.confirmation
@@ -48,7 +52,7 @@ func (as *Allowances) holdTime(checks []Check, limits []Status) (key Key, delay 
 
 		a := as.limits[c.Limit]
 		period := st.refusingPeriod(c.Cost)
-		if a == nil || period == 0 || st.delay > maxHold || a.refusals.within(c.Key, period) {
+		if a == nil || period == 0 || st.delay > maxHold || a.refusals.within(c.Key, min(period, minRetryAfter)) {
 			return Key{}, 0, false
 		}
 
