@@ -60,7 +60,7 @@ export class Client {
     return result;
   }
 
-  // poll calls step repeatedly, with a pause in between, while the client is open and the tab is visible.
+  // poll calls step repeatedly, with pause() milliseconds in between, while the client is open and the tab is visible.
   async poll(pause, step) {
     for (;;) {
       while (document.hidden) {
@@ -68,7 +68,7 @@ export class Client {
       }
       if (this.closed) return;
       await step();
-      await new Promise((resolve) => setTimeout(resolve, pause));
+      await new Promise((resolve) => setTimeout(resolve, pause()));
     }
   }
 }

@@ -9,6 +9,8 @@ const maxLockEvents = 150; // likewise for the events of locks
 const outputLines = 50;
 const topKeys = 5;
 const offscreenLimits = 5; // how many limits outside the window have their top keys refreshed in one round
+const pausePerLimit = 1; // milliseconds that each limit adds to the pause between two requests
+const maxSlowdown = 1000;
 const handoverTime = 10000; // how long a daemon may be missing from a healthy cluster before it counts as removed
 
 export class Cluster {
@@ -91,8 +93,10 @@ export class Cluster {
   // watch polls until the client is closed. Each source has a loop of its own, so that a slow one delays no other, and
   // at most one request in flight, because a browser opens only six connections to a server.
   watch({ onChange, onRevoked, onNewScope, limitsOnScreen }) {
+    // The responses for the status and the counts grow with the number of limits, and so does the time to draw the page.
+    const slowdown = () => Math.min(pausePerLimit * (this.status?.limits.length ?? 0), maxSlowdown);
     const source = (name, pause, load) =>
-      this.client.poll(pause, async () => {
+      this.client.poll(() => pause + slowdown(), async () => {
         let error;
         try {
           await load();
