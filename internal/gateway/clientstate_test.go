@@ -33,6 +33,29 @@ func TestClearedRequestHeaderIsOmitted(t *testing.T) {
 	}
 }
 
+func TestUpstreamThatFailsDuringUploadIsNotBlamedOnClient(t *testing.T) {
+	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		c, buf, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer c.Close()
+		buf.Peek(1)
+	}))
+	defer upstream.Close()
+
+	// proxy: is missing because http.Transport reports the failure only once the client sends more.
+	for _, action := range []string{"http:", "httpdumb:"} {
+		site, _ := newSite(t, loopbackConfig(), "route-run = "+action+upstream.Listener.Addr().String())
+		_, addr := start(t, loopbackConfig(), site)
+		request := "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: " + streamedLength + "\r\n\r\n" + strings.Repeat("x", 16<<10)
+		if got := rawRequest(t, "tcp", addr, request); !strings.HasPrefix(got, "HTTP/1.1 502 ") {
+			t.Errorf("%s got %q, want 502", action, got)
+		}
+	}
+}
+
 func TestClientThatLeavesUpstreamIsLoggedAs499(t *testing.T) {
 	for _, action := range []string{"proxy:%s", "http:%s"} {
 		for _, serverStops := range []bool{false, true} {
