@@ -249,9 +249,14 @@ func (c *systemdCluster) start(t *testing.T, ini string, files map[string]string
 		c.runAll(t, reset)
 	})
 
+	initial := c.initial
+	if _, isRoot := files[rootDropIn]; isRoot { // programs keep the node's user
+		initial = strings.Replace(initial, "\ndaemons-uid = cohort\n", "\ndaemons-uid = root\n", 1)
+	}
+
 	board := strings.NewReplacer("BOARD", "/host/shm/"+filepath.Base(s.checker.Path))
 	for _, m := range c.machines {
-		harness.WriteFile(t, m.path("/etc/cohort/cohort.ini"), c.initial+board.Replace(ini)) // keeps the owner and mode
+		harness.WriteFile(t, m.path("/etc/cohort/cohort.ini"), initial+board.Replace(ini)) // keeps the owner and mode
 		for path, text := range files {
 			mode := os.FileMode(0o644)
 			if strings.HasPrefix(text, "#!") {

@@ -207,7 +207,8 @@ func TestUnlordHookUsesReleaseOfItsEpoch(t *testing.T) {
 		},
 	} {
 		for _, deleted := range []bool{false, true} {
-			t.Run(fmt.Sprintf("%s/deleted=%t", name, deleted), func(t *testing.T) {
+			// The name becomes part of the binary's path, and env(1) would take a path with "=" for a variable.
+			t.Run(fmt.Sprintf("%s/deleted %t", name, deleted), func(t *testing.T) {
 				t.Parallel()
 				r := newReleaseNode(t, strings.Replace(releaseConfig, "./run check", "true", 1))
 				harness.RunAsServiceUser(r.Cluster, harness.UnitCapabilities)
