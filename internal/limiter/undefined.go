@@ -56,7 +56,12 @@ func (l *Limiter) RemovedInUse(ctx context.Context, next map[string][]string) (r
 }
 
 func (l *Limiter) undefinedPlans() (problems []host.Problem) {
+	settings := l.cluster.Counts.SettingCounts()
 	for _, lim := range l.Policy().limits {
+		if settings[lim.Name] == 0 { // as for most limits; this function runs several times per second
+			continue
+		}
+
 		_, unknown := lim.planStatus(l.cluster.Counts.Stats(lim.Name).Plans)
 		for _, plan := range slices.Sorted(maps.Keys(unknown)) {
 			problems = append(problems, host.Problem{
