@@ -17,7 +17,7 @@ func apiClientMutants() []mutant {
 		},
 		{
 			"the API client repeats a write whose body it has sent on a stale connection",
-			one("api/connpool.go", "r.Method == http.MethodGet || body.abandon(), err", "true, err"),
+			one("api/connpool.go", "body.abandon(), err", "body.abandon(), notSentError{err}"),
 			suite{pkg: "./api", run: "TestCheckIsNotRepeatedAfterReusedConnectionFails"},
 		},
 	}
