@@ -157,7 +157,11 @@ func TestProgramsRunOutOfMemoryAndTasksBeforeNode(t *testing.T) {
 		t.Errorf("score and task limit under cohort lock = %q, want those of the caller; error %v: %s", got, err, out)
 	}
 
-	harness.WriteFile(t, filepath.Join(c.Dir, "grow.now"), "")
+	trigger := filepath.Join(c.Dir, "grow.now")
+	harness.WriteFile(t, trigger, "")
+	if err := os.Chown(trigger, harness.NodeUID, harness.NodeUID); err != nil { // the directory is sticky
+		t.Fatal(err)
+	}
 	harness.WaitUntil(t, "the OOM killer has taken five processes", func() bool { return memory.OOMKills(t) >= 5 })
 	run("daemons", "restart", "grow", "--settle", "0")
 
