@@ -142,8 +142,9 @@ func TestGatewaysThatStartAtOnceSpareTheVoters(t *testing.T) {
 				g.Start()
 			}
 
+			// Thirty idle nodes can saturate two slow cores. The gateways, which have the lowest priority, then take minutes.
 			for _, g := range v.gateways {
-				harness.WaitUntil(t, g.Name+" has the last page", func() bool {
+				harness.WaitWithin(t, 10*time.Minute, g.Name+" has the last page", func() bool {
 					time.Sleep(50 * time.Millisecond)
 					got, err := g.Cache(api.CacheRequest{Verb: "get", Cache: "pages", Key: "last", Local: true})
 					return err == nil && bytes.Equal(got.Value, page)

@@ -12,9 +12,15 @@ const WaitTimeout = 2 * time.Minute
 // WaitUntil polls ok until it returns true, and fails the test after WaitTimeout.
 func WaitUntil(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(WaitTimeout); !ok(); time.Sleep(5 * time.Millisecond) {
+	WaitWithin(t, WaitTimeout, what, ok)
+}
+
+// WaitWithin is like WaitUntil with another timeout.
+func WaitWithin(t *testing.T, timeout time.Duration, what string, ok func() bool) {
+	t.Helper()
+	for end := time.Now().Add(timeout); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("timed out after %s waiting for: %s", WaitTimeout, what)
+			t.Fatalf("timed out after %s waiting for: %s", timeout, what)
 		}
 	}
 }
