@@ -1,6 +1,7 @@
 package legion
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -57,6 +58,7 @@ type testNode struct {
 	muted           bool // its announcements are dropped
 	hook            func(ctx context.Context, command string, env []string) error
 	health          atomic.Pointer[Health]
+	logHandler      slog.Handler // nil discards the log
 	cancel          context.CancelFunc
 	done            chan struct{}
 
@@ -205,7 +207,7 @@ func (n *testNode) startBinary(change func(*Deps)) {
 	})
 }
 
-func (n *testNode) log() *slog.Logger { return slog.New(slog.DiscardHandler) }
+func (n *testNode) log() *slog.Logger { return slog.New(cmp.Or(n.logHandler, slog.DiscardHandler)) }
 
 // stop shuts the node down gracefully.
 func (n *testNode) stop() {

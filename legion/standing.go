@@ -45,6 +45,7 @@ type standingKeeper struct {
 
 	timed        lord.HoldDown // the latest active hold-down of this node, without CheckOnly
 	since        clock.Reading // when the hold-down began, or when the node was last seen failing as lord
+	reason       string        // why it last failed as lord; the failure may be over before its hold-down is committed
 	healthy      bool          // the node has been a healthy lord since healthySince
 	healthySince clock.Reading
 	passing      bool // the hold-down has been over, and the checks have passed, since passingSince
@@ -71,6 +72,10 @@ func (k *standingKeeper) observe(now clock.Reading, s lord.State, self *Member) 
 		k.timed = timed
 		k.since = now
 	}
+	if k.failsAsLord(*self) {
+		k.reason = self.Health.Reason
+	}
+
 	if healthy := self.Lord && self.Health.Daemons == DaemonsHealthy && !self.Health.CheckFailing; healthy != k.healthy {
 		k.healthy = healthy
 		k.healthySince = now
@@ -163,8 +168,9 @@ func (l *Legion) logStanding(old, v *View) {
 	switch self, _ := v.Member(l.deps.ID); {
 	case self.HeldDown && !before.HeldDown:
 		k := &l.run.standing
+		reason := cmp.Or(k.reason, self.Health.Reason, "it failed as lord earlier") // k.reason does not survive a restart
 		l.log.Warn("this node is held down",
-			"duration", doubled(k.first, k.limit, k.timed.Count), "count", k.timed.Count, "reason", self.Health.Reason)
+			"duration", doubled(k.first, k.limit, k.timed.Count), "count", k.timed.Count, "reason", reason)
 	case before.HeldDown && !self.HeldDown:
 		l.log.Info("this node is no longer held down")
 	}

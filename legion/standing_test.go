@@ -1,7 +1,9 @@
 package legion
 
 import (
+	"bytes"
 	"errors"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
@@ -72,6 +74,35 @@ func TestHeldDownNodeRanksLastAtVacancy(t *testing.T) {
 		w.wantLord(a, time.Second)
 		a.legion.Drain(true)
 		w.wantLord(c, time.Second)
+	})
+}
+
+// The failure is often over when its hold-down is committed, because the lord has already stopped its daemons.
+func TestHoldDownLogsTheFailureThatCausedIt(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, _, _, c := newThreeNodes(t, shortPreemptDelay)
+		var logs bytes.Buffer
+		c.stop()
+		c.logHandler = slog.NewTextHandler(&logs, nil)
+		c.start()
+		w.wantLord(c, 10*time.Second)
+
+		holdDown := lord.StartHoldDown("blue", c.state("blue").Epoch, 1, false)
+		w.set(func() {
+			c.filter = func(cmd []byte) bool {
+				if bytes.Equal(cmd, holdDown) {
+					c.setHealth(Health{Daemons: DaemonsStarting})
+				}
+				return true
+			}
+		})
+		c.setHealth(crashLoop)
+		time.Sleep(2 * time.Second)
+		c.stop()
+
+		if want := `duration=30s count=1 reason="web exited 3 times"`; !strings.Contains(logs.String(), want) {
+			t.Errorf("the log lacks %s:\n%s", want, &logs)
+		}
 	})
 }
 
