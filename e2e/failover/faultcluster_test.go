@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -49,16 +48,8 @@ type clusterSetup struct {
 	anyLord      bool // do not wait for n1 to become lord
 }
 
-// manyChildrenMu serializes tests that run 200 child processes. Two at once starve the nodes of CPU, so leases expire.
-var manyChildrenMu sync.Mutex
-
 func newFaultCluster(t *testing.T, s clusterSetup) *faultCluster {
 	t.Helper()
-	if s.manyChildren && harness.IsLong(t) {
-		manyChildrenMu.Lock()
-		t.Cleanup(manyChildrenMu.Unlock)
-	}
-
 	memory := harness.MemoryDir(t) // created first, so that it is removed last
 	f := &faultCluster{want: maps.Clone(s.want)}
 	f.Cluster = harness.NewCluster(t, 3, "", func(i int) []string {

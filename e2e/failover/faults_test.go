@@ -102,7 +102,12 @@ func runFaultScenarios(t *testing.T, all []faultScenario) {
 			if !x.short && !harness.IsLong(t) {
 				t.Skip("long test; run make e2e")
 			}
-			t.Parallel()
+
+			// 200 child processes beside another cluster starve the nodes of CPU, so that leases expire.
+			if alone := x.setup.manyChildren && harness.IsLong(t); !alone {
+				t.Parallel()
+			}
+
 			line := x.run(t)
 			if x.uwsgiOverlap != "" {
 				line += " | uWSGI: " + x.uwsgiOverlap

@@ -45,8 +45,10 @@ func Main(m *testing.M) {
 			}
 		}
 
-		if f := flag.Lookup("test.parallel"); f.Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
-			_ = f.Value.Set("4") // the tests mostly wait for leases to expire, so the core count is irrelevant
+		// The tests mostly wait for leases to expire, so four run at a time on any machine. The long tier keeps the default
+		// of one for each core, because its clusters must not lose a lease to a busy machine for minutes.
+		if f := flag.Lookup("test.parallel"); !longTier && f.Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
+			_ = f.Value.Set("4")
 		}
 		return m.Run()
 	})
