@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // withoutList returns a copy of r that always runs the whole pattern.
@@ -71,6 +72,10 @@ func TestWordListAgreesWithWholePattern(t *testing.T) {
 		}
 
 		for _, r := range []*Regexp{exact, loose.Regexp} {
+			if r.backtracker != nil {
+				r.backtracker.MatchTimeout = time.Hour // some whole patterns exceed the usual timeout under the race detector
+			}
+
 			whole := withoutList(r)
 			filter := NewFilter([]FilterEntry{{Words: r.Words()}})
 			for range 25 {
