@@ -102,8 +102,9 @@
 //	scans                                others continue. The tree, the cgroup and the namespace are shared by
 //	(guardian/owners.go)                 all programs of a guardian, and cannot tell them apart.
 //
-//	The end of the epoch      guardian   An untagged process that became an orphan when a legion's daemon crashed,
-//	(guardian/orphans.go)                and that another program could have started too.
+//	A delayed restart, then   guardian   An untagged process that became an orphan when a legion's daemon exited,
+//	the end of the epoch                 and that another program could have started too.
+//	(guardian/orphans.go)
 //
 //	Pidfile and the list of   guardian,  A daemon that was already running when its guardian started. It has no
 //	adopted processes         node       tag, and is outside the guardian's tree, cgroup and namespace.

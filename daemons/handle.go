@@ -57,6 +57,7 @@ type Guardian struct {
 	inherited     []inheritedResult         // of the jobs that a previous binary started
 	changed       chan struct{}
 	reason        deadline.Reason
+	downSince     time.Time // see WaitedForOrphans
 	result        GuardianResult
 	programResult *ProgramResult
 	reportedDown  bool
@@ -180,6 +181,14 @@ func (g *Guardian) Reason() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.reason.String()
+}
+
+// WaitedForOrphans reports whether the guardian ends the epoch because a daemon has left orphans, and since when that
+// daemon had been waiting for its restart. It is valid once Ended is closed.
+func (g *Guardian) WaitedForOrphans() (since time.Time, ok bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.downSince, g.reason == deadline.Orphans
 }
 
 // FilterError returns an error if a system call filter has killed the guardian. It is valid once Down is closed.

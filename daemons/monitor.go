@@ -285,12 +285,24 @@ func (g *Guardian) markShuttingDown(reason deadline.Reason) {
 	first := g.reason == 0
 	if first {
 		g.reason = reason
+		g.downSince = earliestBackoff(g.status)
 	}
 	g.mu.Unlock()
 	if first {
 		g.log.Debug("guardian is shutting down", "reason", reason.String())
 		close(g.ended)
 	}
+}
+
+// earliestBackoff returns since when one of the daemons has been waiting for its restart, or the current time if none is.
+func earliestBackoff(all []Status) time.Time {
+	earliest := time.Now()
+	for _, s := range all {
+		if s.State == Backoff && s.Since.Before(earliest) {
+			earliest = s.Since
+		}
+	}
+	return earliest
 }
 
 // catchUpDelay is the time that a node gets to read its guardian's messages before it kills the guardian. After a pause

@@ -1,5 +1,7 @@
 package legion
 
+import "cmp"
+
 // DaemonHealth is the combined health of the daemons that a lord runs in one epoch. It is that of the worst daemon.
 type DaemonHealth uint8
 
@@ -36,12 +38,18 @@ func (h Health) verdict() Verdict { return max(h.Required, h.Role) }
 
 // health returns this node's current health report. epoch is 0 if the node is not lord.
 func (l *Legion) health(epoch uint64) Health {
-	if l.deps.Health == nil {
-		return Health{}
+	var h Health
+	if l.deps.Health != nil {
+		h = l.deps.Health(epoch)
 	}
-	h := l.deps.Health(epoch)
-	if epoch == 0 {
+
+	switch {
+	case epoch == 0:
 		h.Daemons = DaemonsHealthy
+	case h.Daemons != DaemonsFailed && l.inCrashLoop(epoch):
+		h.Recovering = h.Daemons == DaemonsHealthy
+		h.Daemons = DaemonsFailed
+		h.Reason = cmp.Or(h.Reason, crashLoopFailure)
 	}
 	return h
 }

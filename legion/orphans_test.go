@@ -9,10 +9,13 @@ import (
 // orphansMarker in the outcome of a fakeWorkload makes it report orphans.
 const orphansMarker = "orphans"
 
-func (w *fakeWorkload) LeftOrphans() bool {
+// orphanWaitTime is how long a fakeWorkload has waited for its orphans.
+const orphanWaitTime = 90 * time.Second
+
+func (w *fakeWorkload) WaitedForOrphans() (time.Time, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.outcome.Failure == orphansMarker
+	return time.Now().Add(-orphanWaitTime), w.outcome.Failure == orphansMarker
 }
 
 // crashWithOrphans makes the guardian of n begin a graceful stop by itself, and returns once its daemons have exited.
@@ -61,7 +64,7 @@ func TestOnlyShortEpochsWithOrphansAreCrashLoop(t *testing.T) {
 				w, _, b, c := newThreeNodes(t)
 				for range crashLoopEpochs {
 					w.wantLord(c, 3*time.Second)
-					w.wantStableLord(c, tt.uptime)
+					w.wantStableLord(c, tt.uptime+orphanWaitTime)
 					crashWithOrphans(c)
 				}
 
@@ -70,7 +73,34 @@ func TestOnlyShortEpochsWithOrphansAreCrashLoop(t *testing.T) {
 					next = b
 				}
 				w.wantLord(next, 2*time.Second)
+				w.wantStableLord(next, 5*time.Second)
+
+				if self, _ := c.legion.View().Member(c.id); self.HeldDown != tt.wantMoved || self.Suspended {
+					t.Errorf("held down: %t, suspended: %t; want %t and false", self.HeldDown, self.Suspended, tt.wantMoved)
+				}
 			})
 		})
 	}
+}
+
+func TestLordWithoutSuccessorKeepsLegionAfterCrashLoopWithOrphans(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, _, _, c := newThreeNodes(t, func(cfg *Config) { cfg.NoFailover = true })
+		for range crashLoopEpochs {
+			w.wantLord(c, 3*time.Second)
+			w.wantStableLord(c, time.Second)
+			crashWithOrphans(c)
+		}
+
+		w.wantLord(c, time.Second)
+		w.wantStableLord(c, time.Second)
+		if got := c.legion.View().Unhealthy(); got != crashLoopFailure {
+			t.Errorf("Unhealthy() = %q, want %q", got, crashLoopFailure)
+		}
+
+		w.wantStableLord(c, stableEpoch)
+		if got := c.legion.View().Unhealthy(); got != "" {
+			t.Errorf("Unhealthy() = %q after a stable epoch, want none", got)
+		}
+	})
 }

@@ -261,9 +261,77 @@ legion-attach-daemon = l ./login "exec sleep 901"
 	}
 }
 
-func TestCrashLoopWithOrphansSuspendsNode(t *testing.T) {
+func TestCrashLoopWithOrphansHoldsNodeDown(t *testing.T) {
 	t.Parallel()
 	c := startWithLogin(t, withDatabase+`legion-attach-daemon = l ./login "sleep 902 & exit 1"`+"\n")
+	log := c.Nodes[0].Log
 
-	c.Nodes[0].WaitAdminOutput("events", "crash loop and leaves orphans")
+	harness.WaitUntil(t, "the node is held down", func() bool { return strings.Contains(log.String(), "this node is held down") })
+	if !strings.Contains(log.String(), "crash loop and leaves orphans") {
+		t.Error("the log does not name the crash loop")
+	}
+}
+
+// countLines returns the number of lines in a file of the cluster.
+func countLines(c *harness.Cluster, name string) int { return strings.Count(c.FileText(name), "\n") }
+
+// The orphans are those of the daemon that exits, or tasks of the other daemon. They exit by themselves.
+func TestShortLivedOrphansDelayOnlyRestartOfTheirDaemon(t *testing.T) {
+	t.Parallel()
+	const (
+		idle  = "exec sleep 903"
+		tasks = `sleep 903 & while :; do ./login "(sleep 1.5 || echo killed >&2) &"; sleep 0.1; done`
+	)
+	for name, tt := range map[string]struct{ command, other string }{
+		"after a success":           {`./login "sleep 4 & sleep 0.5"`, idle},
+		"after a failure":           {`./login "sleep 1.5 & sleep 0.5; exit 1"`, idle},
+		"tasks of the other daemon": {"sleep 1; exit 1", tasks},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startWithLogin(t, "daemons-stop-grace = 10s\n"+
+				"legion-attach-daemon2 = l name=other,cmd="+tt.other+"\n"+
+				"legion-attach-daemon2 = l name=web,cmd=echo >>starts; "+tt.command+"\n")
+			healthy := awaitSleeping(c, database, 0)
+			epoch := c.Epoch(c.Nodes[0])
+
+			harness.WaitUntil(t, "two restarts", func() bool { return countLines(c, "starts") >= 3 })
+
+			if c.Epoch(c.Nodes[0]) != epoch || !slices.Contains(sleeping(c, database), healthy) {
+				t.Error("the healthy daemon was restarted")
+			}
+			if log := c.Nodes[0].Log.String(); !strings.Contains(log, "delaying the restart") || strings.Contains(log, "line=killed") {
+				t.Error("the restart did not wait for the orphans")
+			}
+		})
+	}
+}
+
+func TestRestartWaitsForWorkerThatOrphanHasDetached(t *testing.T) {
+	t.Parallel()
+	c := startWithLogin(t, withDatabase+`legion-attach-daemon = l ./login "(while kill -0 \$\$; do sleep 1; done; sleep 0.5; setsid sleep 902 &) & exec sleep 901"`+"\n")
+	oldMaster := awaitSleeping(c, master, 0)
+	time.Sleep(orphanAge)
+
+	signalPID(t, oldMaster, syscall.SIGKILL)
+	oldWorker := awaitSleeping(c, worker, 0)
+	awaitSleeping(c, master, oldMaster)
+
+	if slices.Contains(sleeping(c, worker), oldWorker) {
+		t.Error("the old worker runs beside the new master")
+	}
+}
+
+func TestOrphanGetsStopGraceWhenItEndsEpoch(t *testing.T) {
+	t.Parallel()
+	c := startWithLogin(t, withDatabase+`daemons-stop-grace = 10s
+legion-attach-daemon = l ./login "(trap \"sleep 1; echo cleaned up; exit\" TERM; sleep 902 & wait) & exec sleep 901"
+`)
+	old := awaitSleeping(c, master, 0)
+	awaitSleeping(c, worker, 0)
+	time.Sleep(orphanAge)
+
+	signalPID(t, old, syscall.SIGKILL)
+
+	harness.WaitUntil(t, "the orphan has cleaned up", func() bool { return strings.Contains(c.Nodes[0].Log.String(), `line="cleaned up"`) })
 }

@@ -38,11 +38,11 @@ type daemonRunner struct {
 	isolated bool          // the last child was started in a PID namespace
 	dir      string        // in which the last child started; empty for an adopted copy
 
-	orphans []proc.Process // untagged processes that became orphans at the last exit; see orphans.go
+	orphans orphanWait
 
 	startedAt time.Duration // time of the last start; this and the following are CLOCK_BOOTTIME readings
 	until     time.Duration // earliest next start, or the deadline for the pidfile to appear
-	nextPoll  time.Duration // when to read the pidfile, or to refresh external, again
+	nextPoll  time.Duration // when to read the pidfile, refresh external or look for orphans again
 	failures  int
 	starts    int
 	lastExit  string
@@ -90,7 +90,10 @@ func (r *daemonRunner) step(g *guardianProcess, now clock.Reading) {
 	case protocol.Stopping:
 		r.stepStopping(g, now)
 	case protocol.Waiting, protocol.Backoff:
-		if now.Boot >= r.until && g.untilNextFork(now) <= 0 && g.deadline.MayStart(now) {
+		if r.orphans.isPending() {
+			r.stepOrphans(g, now)
+		}
+		if !r.orphans.isPending() && now.Boot >= r.until && g.untilNextFork(now) <= 0 && g.deadline.MayStart(now) {
 			r.start(g, now)
 		}
 	case protocol.Starting:
@@ -134,8 +137,8 @@ func (r *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 		r.until = now.Boot + killRetryInterval
 		return
 	}
-	if !r.checkOrphans(g, now) {
-		return
+	if g.assignment.Spec.Legion != "" {
+		g.pollOrphans(now) // no orphan that exists now is from the new run
 	}
 	if r.starts > 0 {
 		g.logUntagged(r.spec.Name)
@@ -406,6 +409,9 @@ func (r *daemonRunner) nextWakeup(g *guardianProcess, now clock.Reading) time.Du
 
 	switch r.state {
 	case protocol.Backoff, protocol.Waiting:
+		if r.orphans.isPending() {
+			return r.nextPoll - now.Boot
+		}
 		if !g.deadline.MayStart(now) {
 			return time.Hour // the next renewal wakes the event loop
 		}

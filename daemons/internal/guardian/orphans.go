@@ -6,8 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
@@ -18,8 +16,8 @@ import (
 //
 // The worker of "su - app -c worker" has no tag and a session of its own, so once su has exited, nothing shows which
 // program started it. If it became an orphan at the exit of a daemon, it is most likely that daemon's. It could still be
-// a database that another program needs, so the guardian does not just kill it. It ends the epoch, and the next epoch
-// starts all programs again.
+// a task of another program, or a database that one needs, so the guardian does not kill it. The restart of the daemon
+// waits for it instead. If it outlasts that wait, the guardian ends the epoch, and the next epoch starts all programs again.
 //
 // The kernel does not report when a process becomes an orphan. The guardian therefore polls the sessions of its orphans,
 // and ignores those that it has seen well before the exit.
@@ -84,51 +82,97 @@ func (g *guardianProcess) daemonAbove(pid int) string {
 	return ""
 }
 
-// noteOrphans records the untagged processes that have become orphans at the unplanned exit of a legion's daemon.
+// orphanWait delays the restart of a daemon until the orphans of its last exit are gone. The zero value delays nothing.
+//
+// An orphan can detach a worker before it exits, so a second round waits for the orphans that have appeared during the
+// first. There is no third, because the tasks of another program could then delay the restart forever.
+type orphanWait struct {
+	sessions  []int         // of the orphans; one may fork and exit, but its child stays in the session
+	exitBegan time.Duration // earlier orphans do not count; this and deadline are CLOCK_BOOTTIME readings
+	limit     time.Duration // of each round
+	deadline  time.Duration // of the current round
+	lastRound bool
+	logged    bool
+}
+
+// orphanPollInterval is how often a daemon checks whether the orphans that it waits for have exited.
+const orphanPollInterval = 100 * time.Millisecond
+
+func (w *orphanWait) isPending() bool { return len(w.sessions) > 0 }
+
+// beginRound waits for those of the orphans that have appeared since the exit began.
+func (w *orphanWait) beginRound(g *guardianProcess, now clock.Reading, orphans []proc.Process) {
+	w.deadline = now.Boot + w.limit
+	w.sessions = nil
+	for _, p := range orphans {
+		session, seen := g.owners.sessions[p.Session]
+		if !seen || session.seenAt > w.exitBegan {
+			w.sessions = append(w.sessions, p.Session)
+		}
+	}
+}
+
+// remaining returns the orphans that still delay the restart. It ends a round when there are none.
+func (w *orphanWait) remaining(g *guardianProcess, now clock.Reading) []proc.Process {
+	orphans := g.untaggedOrphans(now)
+	isAwaited := func(p proc.Process) bool { return slices.Contains(w.sessions, p.Session) }
+
+	if !slices.ContainsFunc(orphans, isAwaited) {
+		// An orphan that has exited during the scan may have left a child, which only a new scan shows.
+		g.lastScan = processScan{}
+		orphans = g.untaggedOrphans(now)
+	}
+	if !slices.ContainsFunc(orphans, isAwaited) && !w.lastRound {
+		w.lastRound = true
+		w.beginRound(g, now, orphans)
+	}
+
+	left := slices.DeleteFunc(orphans, func(p proc.Process) bool { return !isAwaited(p) })
+	if len(left) == 0 {
+		*w = orphanWait{}
+	}
+	return left
+}
+
+// noteOrphans begins the wait for the untagged processes that have become orphans at the unplanned exit of a legion's daemon.
+// After a success they may be finishing its work. After a failure, the service is down for as long as they run.
 func (r *daemonRunner) noteOrphans(g *guardianProcess, now clock.Reading) {
 	if g.phase != phaseRunning || g.assignment.Spec.Legion == "" {
 		return
 	}
 
-	exitBegan := max(r.startedAt, now.Boot-exitWindow(now.Boot-r.startedAt))
-	r.orphans = slices.DeleteFunc(g.untaggedOrphans(now), func(p proc.Process) bool {
-		session, seen := g.owners.sessions[p.Session]
-		return seen && session.seenAt <= exitBegan
-	})
+	r.orphans = orphanWait{
+		exitBegan: max(r.startedAt, now.Boot-exitWindow(now.Boot-r.startedAt)),
+		limit:     protocol.ShortStopGrace,
+	}
+	if r.lastExit == protocol.ExitSuccess {
+		r.orphans.limit = min(r.spec.PlannedGrace(), g.assignment.Spec.Timing.StopGrace)
+	}
+
+	r.orphans.beginRound(g, now, g.untaggedOrphans(now))
+	r.nextPoll = now.Boot + orphanPollInterval
 }
 
-// checkOrphans reports whether the daemon may start. If an orphan of its last exit is still running, it ends the epoch
-// instead. A worker that exits when it loses its master has had the restart delay for that.
-func (r *daemonRunner) checkOrphans(g *guardianProcess, now clock.Reading) (mayStart bool) {
-	if g.assignment.Spec.Legion == "" {
-		return true
+// stepOrphans advances the pending wait for orphans. It ends the epoch if one outlasts both the wait and the restart delay.
+func (r *daemonRunner) stepOrphans(g *guardianProcess, now clock.Reading) {
+	if now.Boot < r.nextPoll {
+		return
 	}
+	r.nextPoll = now.Boot + orphanPollInterval
 
-	var left []proc.Process
-	if len(r.orphans) > 0 {
-		left = slices.DeleteFunc(g.untaggedOrphans(now), func(p proc.Process) bool {
-			isRelated := func(orphan proc.Process) bool { return orphan.Session == p.Session } // it may have forked and exited
-			return !containsProcess(r.orphans, p) && !slices.ContainsFunc(r.orphans, isRelated)
-		})
+	left := r.orphans.remaining(g, now)
+	switch {
+	case len(left) == 0, now.Boot < r.until:
+	case now.Boot >= r.orphans.deadline:
+		g.sendLog(r.spec.Name, "ending the epoch, because the daemon has exited and left processes without tags: "+
+			strings.Join(proc.Names(left), ", "), true)
+
+		// The stop is graceful, also for the orphans; see stopLeftovers. The node keeps the first reason that it receives.
+		g.out.push(&protocol.Message{Kind: protocol.KindShuttingDown, Reason: deadline.Orphans})
+		g.beginShutdown(deadline.Stop, 0)
+	case !r.orphans.logged:
+		r.orphans.logged = true
+		g.sendLog(r.spec.Name, "delaying the restart until processes without tags have exited: "+
+			strings.Join(proc.Names(left), ", "), false)
 	}
-	r.orphans = nil
-
-	if len(left) == 0 {
-		g.pollOrphans(now) // no orphan that exists now is from the new run
-		return true
-	}
-
-	g.sendLog(r.spec.Name, "ending the epoch, because the daemon has exited and left processes without tags: "+
-		strings.Join(proc.Names(left), ", "), true)
-
-	// The other programs have not failed, so they stop gracefully. The node keeps the first reason that it receives.
-	g.out.push(&protocol.Message{Kind: protocol.KindShuttingDown, Reason: deadline.Orphans})
-	g.beginShutdown(deadline.Stop, 0)
-
-	// Like the tagged workers of a crashed daemon, the orphans get no grace, which would delay the next epoch.
-	for _, p := range left {
-		proc.KillDescendants(p.PID)
-		p.Signal(unix.SIGKILL) // the process may have exited
-	}
-	return false
 }
