@@ -32,6 +32,8 @@ const lastChance = 3 * time.Second
 //     signal. Those that the cleanup has started since receive none.
 //  4. The program has stopped when all its processes have exited. Those that remain after the grace period are killed.
 //
+// In steps 1 and 2, the signal of a process that reads another's pipe is postponed; see pipeline.go.
+//
 // The lease does not depend on these steps: stepStopping and the enforcer kill all descendants at their own times.
 //
 // The zero value is a stop that has not begun.
@@ -42,6 +44,9 @@ type gracefulStop struct {
 	signaled map[int]bool // the PIDs of the processes that have had a signal
 	group    int          // the process group of the first process
 	members  []int        // of that group at step 1; nil unless step 3 is pending
+
+	readers        map[int]postponedSignal // by PID
+	nextReaderPoll time.Duration           // on CLOCK_BOOTTIME
 
 	begun    bool
 	polling  bool // the first process has exited, and no event announces the exit of the others
@@ -92,16 +97,31 @@ func (s *gracefulStop) begin(g *guardianProcess, tag string, first firstProcess,
 		return
 	}
 
-	hasRecipient := first.running
-	if first.signalAlone == nil {
-		// The kernel may reuse the ID of an empty group, so a group without its leader is signaled only if it has a member.
-		hasMember := s.recordGroup(g, first.pid, sig)
-		hasRecipient = hasRecipient || hasMember
-	}
-	if hasRecipient {
+	switch {
+	case first.signalAlone == nil:
+		s.signalWholeGroup(g, first, sig)
+	case first.running:
 		first.signal(sig)
 		first.signal(unix.SIGCONT) // a paused process must be able to act on the signal
 	}
+}
+
+// signalWholeGroup sends sig to the process group of the first process.
+func (s *gracefulStop) signalWholeGroup(g *guardianProcess, first firstProcess, sig unix.Signal) {
+	members := g.groupMembers(first.pid)
+	if len(members) == 0 && !first.running {
+		return // the kernel may reuse the ID of an empty group
+	}
+
+	s.postponeReaders(g, members, sig)
+	if len(s.readers) > 0 {
+		s.sendOnce(members, sig)
+	} else {
+		// A signal to the group also reaches a command that a shell is starting at this moment.
+		s.recordGroup(g, first.pid, sig)
+		first.signal(sig)
+	}
+	first.signal(unix.SIGCONT) // a paused process must be able to act on the signal
 }
 
 // beginWithMasters sends SIGTERM to the masters behind the first process, and spares the rest of its group.
@@ -115,12 +135,11 @@ func (s *gracefulStop) beginWithMasters(g *guardianProcess, first firstProcess) 
 	masters, wrappers := proc.Masters(first.pid)
 	isSpared := func(pid int) bool { return !slices.Contains(masters, pid) }
 	if len(wrappers) == 0 && !slices.ContainsFunc(s.members, isSpared) {
-		// A signal to the group also reaches a command that a shell is starting at this moment.
-		s.recordGroup(g, s.group, unix.SIGTERM)
-		first.signal(unix.SIGTERM)
-	} else {
-		s.terminateMasters(g, masters, wrappers)
+		s.signalWholeGroup(g, first, unix.SIGTERM)
+		return
 	}
+
+	s.terminateMasters(g, masters, wrappers)
 	first.signal(unix.SIGCONT) // a master may wait for a paused worker
 }
 
@@ -133,19 +152,25 @@ func (s *gracefulStop) terminateMasters(g *guardianProcess, masters, wrappers []
 	for _, pid := range wrappers {
 		s.markSignaled(pid)
 	}
-	s.terminate(masters)
+	s.postponeReaders(g, masters, unix.SIGTERM)
+	s.sendOnce(masters, unix.SIGTERM)
 }
 
-// terminate sends SIGTERM to each of the processes that has had no signal. The caller must just have found them, so that
-// their PIDs are not reused. Unlike signalEach, it reads no file that a process can block.
-func (s *gracefulStop) terminate(pids []int) {
+// sendOnce sends sig to each of the processes that has had no signal.
+func (s *gracefulStop) sendOnce(pids []int, sig unix.Signal) {
 	for _, pid := range pids {
 		if !s.signaled[pid] {
-			s.record(pid, unix.SIGTERM)
-			unix.Kill(pid, unix.SIGTERM) // the process may have exited
-			unix.Kill(pid, unix.SIGCONT) // the process may have exited
+			s.send(pid, sig)
 		}
 	}
+}
+
+// send sends sig to a process. The caller must just have found it, so that its PID is not reused. Unlike signalEach, it reads no
+// file that a process can block.
+func (s *gracefulStop) send(pid int, sig unix.Signal) {
+	s.record(pid, sig)
+	unix.Kill(pid, sig)          // the process may have exited
+	unix.Kill(pid, unix.SIGCONT) // the process may have exited
 }
 
 // groupMembers returns the PIDs of the guardian's descendants that are in a process group.
@@ -156,14 +181,12 @@ func (g *guardianProcess) groupMembers(group int) (members []int) {
 	return members
 }
 
-// recordGroup records that the members of a process group have had sig, and reports whether the group has a member. It is
-// called before the signal is sent, because a handler may start new processes, or ignore further signals while it cleans up.
-func (s *gracefulStop) recordGroup(g *guardianProcess, group int, sig unix.Signal) (hasMember bool) {
-	members := g.groupMembers(group)
-	for _, pid := range members {
+// recordGroup records that the members of a process group have had sig. It is called before the signal is sent, because a
+// handler may start new processes, or ignore further signals while it cleans up.
+func (s *gracefulStop) recordGroup(g *guardianProcess, group int, sig unix.Signal) {
+	for _, pid := range g.groupMembers(group) {
 		s.record(pid, sig)
 	}
-	return len(members) > 0
 }
 
 // record records that a process has had sig, unless it ignores sig. A shell starts "helper &" with SIGINT and SIGQUIT
@@ -182,12 +205,23 @@ func (s *gracefulStop) markSignaled(pid int) {
 }
 
 // signalEach sends sig to each of the processes, whether or not its parent is alive.
-func (s *gracefulStop) signalEach(processes []proc.Process, sig unix.Signal) {
+func (s *gracefulStop) signalEach(g *guardianProcess, processes []proc.Process, sig unix.Signal) {
+	s.postponeReaders(g, pidsOf(processes), sig)
 	for _, p := range processes {
+		if s.isPostponed(p.PID) {
+			continue
+		}
 		s.record(p.PID, sig)
 		p.Signal(sig)          // the process may have exited
 		p.Signal(unix.SIGCONT) // the process may have exited
 	}
+}
+
+func pidsOf(processes []proc.Process) (pids []int) {
+	for _, p := range processes {
+		pids = append(pids, p.PID)
+	}
+	return pids
 }
 
 // step advances a pending stop.
@@ -198,9 +232,10 @@ func (s *gracefulStop) step(g *guardianProcess, now clock.Reading, first firstPr
 
 	if s.members != nil && now.Boot >= s.killTime(g)-lastChance {
 		isNew := func(pid int) bool { return !slices.Contains(s.members, pid) }
-		s.terminate(slices.DeleteFunc(g.groupMembers(s.group), isNew))
+		s.sendOnce(slices.DeleteFunc(g.groupMembers(s.group), isNew), unix.SIGTERM)
 		s.members = nil
 	}
+	s.stepReaders(g, now)
 
 	s.polling = !first.running
 	overdue := now.Boot >= s.killTime(g)
@@ -231,8 +266,10 @@ func (s *gracefulStop) terminateOrphans(g *guardianProcess, processes []proc.Pro
 		isAlive[p.PID] = true
 	}
 
-	for _, p := range processes {
-		if isAlive[p.PPID] || s.signaled[p.PID] {
+	orphans := slices.DeleteFunc(processes, func(p proc.Process) bool { return isAlive[p.PPID] })
+	s.postponeReaders(g, pidsOf(orphans), unix.SIGTERM)
+	for _, p := range orphans {
+		if s.signaled[p.PID] {
 			continue
 		}
 
@@ -240,7 +277,7 @@ func (s *gracefulStop) terminateOrphans(g *guardianProcess, processes []proc.Pro
 			masters, wrappers := proc.Masters(p.PID)
 			s.terminateMasters(g, masters, wrappers)
 		} else {
-			s.signalEach([]proc.Process{p}, unix.SIGTERM)
+			s.signalEach(g, []proc.Process{p}, unix.SIGTERM)
 		}
 		s.markSignaled(p.PID) // even if it ignores SIGTERM
 	}
@@ -267,6 +304,9 @@ func (s *gracefulStop) nextWakeup(g *guardianProcess, now clock.Reading) time.Du
 	if s.polling {
 		elapsed := now.Boot - s.begunAt
 		next = min(next, elapsed/20, maxStopPollInterval)
+	}
+	if len(s.readers) > 0 {
+		next = min(next, s.nextReaderPoll-now.Boot)
 	}
 	return max(next, killRetryInterval)
 }

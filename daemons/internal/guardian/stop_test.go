@@ -21,10 +21,12 @@ import (
 // starts a cleanup when it is signaled. SIGVTALRM is a probe, which shows that it has handled the earlier signals.
 const stopScript = `trap 'printf T >> $1; [ $1 != master ] || { ./program -c "$SCRIPT" program cleanup & }' TERM
 trap 'printf H >> $1' HUP
+trap 'printf U >> $1' USR1
 trap 'printf . >> $1' VTALRM
 [ $1 != master ] || { ./program -c "$SCRIPT" program worker & }
 exec 3<> fifo
 echo $$ > $1.pid
+while [ -p /dev/stdin ]; do sleep 0.01; done # read would replace the pipe
 while :; do read line <&3; done
 `
 
@@ -113,7 +115,7 @@ func (f *stopFixture) stepAt(elapsed time.Duration) {
 	f.stop.step(f.g, clock.Reading{Boot: f.stop.begunAt + elapsed}, f.firstProcess())
 }
 
-// want checks all signals that the named process has received: T for SIGTERM, and H for SIGHUP.
+// want checks all signals that the named process has received: T for SIGTERM, H for SIGHUP and U for SIGUSR1.
 func (f *stopFixture) want(name, want string) {
 	f.t.Helper()
 	read := func() string {
@@ -229,4 +231,82 @@ func TestStopSignalsWorkersAtOnceWhenLeaseIsLost(t *testing.T) {
 			f.want("master", "T")
 		})
 	}
+}
+
+func TestStopSignalsReaderOfPipeAfterItsWriterHasExited(t *testing.T) {
+	const (
+		grace  = 30 * time.Second
+		reader = `./program -c "$SCRIPT" program reader`
+	)
+	for name, tt := range map[string]struct {
+		command string
+		signal  unix.Signal
+		want    string
+	}{
+		"pipeline":           {"MASTER 2>&1 | " + reader, unix.SIGTERM, "T"},
+		"only errors":        {"MASTER 2>&1 >/dev/null | " + reader, unix.SIGTERM, "T"},
+		"subshell":           {"(cd . && MASTER; :) | (" + reader + "; :)", unix.SIGTERM, "T"},
+		"shell with a trap":  {"trap : TERM; MASTER | " + reader, unix.SIGTERM, "T"},
+		"behind a wrapper":   {`exec ./wrapper -c '"$@" | ` + reader + `' wrapper MASTER`, unix.SIGTERM, "T"},
+		"behind su":          {`exec ./su -c '"$@" & wait' su sh -c '"$@" | ` + reader + `' sh MASTER`, unix.SIGTERM, "T"},
+		"other signal":       {"MASTER | " + reader, unix.SIGUSR1, "U"},
+		"writer never exits": {"MASTER | " + reader, unix.SIGTERM, "T"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := startStopFixture(t, tt.command)
+			f.awaitPID("reader")
+			master := f.awaitPID("master")
+
+			f.stop.begin(f.g, "/0", f.firstProcess(), tt.signal, grace)
+			f.await("the signal of the master", func() bool {
+				f.stepAt(0)
+				return f.stop.signaled[master]
+			})
+			f.want("master", tt.want)
+			f.stepAt(10 * time.Second)
+			f.want("reader", "")
+
+			due := grace - readerDelay
+			if name != "writer never exits" {
+				writers := []int{master, f.awaitPID("worker")}
+				if tt.signal == unix.SIGTERM {
+					writers = append(writers, f.awaitPID("cleanup"))
+				}
+				f.killAndAwait(writers)
+				f.stepAt(11 * time.Second)
+				due = 11*time.Second + readerDelay
+			}
+
+			f.stepAt(due - maxStopPollInterval)
+			f.want("reader", "")
+			for _, elapsed := range []time.Duration{due, due + maxStopPollInterval} {
+				f.stepAt(elapsed)
+				f.want("reader", tt.want)
+			}
+		})
+	}
+}
+
+// killAndAwait kills the writers of a pipe, and waits until the shells that have started them have closed it too.
+func (f *stopFixture) killAndAwait(writers []int) {
+	f.t.Helper()
+	for _, pid := range writers {
+		unix.Kill(pid, unix.SIGKILL)
+	}
+
+	reader := f.awaitPID("reader")
+	f.await("the exit of the writers", func() bool {
+		known := f.stop.readers[reader].writer
+		return proc.HasExited(known) && len(proc.PipeWriters(f.g.reapers(), []int{reader})) == 0
+	})
+}
+
+func TestStopSignalsReaderAtOnceIfOnlyItWouldStopItsWriter(t *testing.T) {
+	if _, err := exec.LookPath("bash"); err != nil {
+		t.Skip("requires bash")
+	}
+	f := startStopFixture(t, `bash -c 'exec "$@" < <(sleep 1000)' bash MASTER; :`)
+
+	f.stop.begin(f.g, "/0", f.firstProcess(), unix.SIGTERM, time.Minute)
+	f.want("master", "T")
 }

@@ -85,9 +85,12 @@ func ReachableUsers(guardian int, configured []uint32) []uint32 {
 }
 
 // userIDs returns the real, effective, saved and file system user IDs of a process, or nil if they cannot be read.
-func userIDs(pid int) []uint32 {
+func userIDs(pid int) []uint32 { return statusIDs(pid, "Uid") }
+
+// statusIDs returns the numbers in a field of /proc/PID/status, or nil if they cannot be read.
+func statusIDs(pid int, name string) []uint32 {
 	var ids []uint32
-	for field := range strings.FieldsSeq(statusField(pid, "Uid")) {
+	for field := range strings.FieldsSeq(statusField(pid, name)) {
 		id, err := strconv.ParseUint(field, 10, 32)
 		if err != nil {
 			return nil
