@@ -29,6 +29,7 @@ var directStarts = map[string]string{
 	"daemons/internal/guardian/namespace.go:forkInit":          "runs in a guardian",
 	"daemons/internal/guardian/spawn.go:forkHelper":            "runs in a guardian",
 	"daemons/internal/guardian/exechelper.go:execWithPermit":   "runs in a guardian's exec helper",
+	"internal/gateway/cgi/watchdog.go:start":                   "starts the watchdog of CGI scripts",
 	"node/upgrade/binary.go:run":                               "checks the binary of an upgrade",
 	"node/upgrade/binary.go:runProbe":                          "checks the binary of an upgrade",
 	"node/upgrade/handoff.go:exec":                             "replaces the node in an upgrade",
