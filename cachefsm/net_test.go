@@ -22,9 +22,10 @@ type testNetwork struct {
 	framesBypassFaults bool          // frames bypass all faults, which then affect only raft streams
 	slow               string        // ID of a node with extra latency
 	slowLatency        time.Duration
-	bandwidth          map[string]int // by node: bytes per second that each of its raft streams receives
-	maxWrite           map[string]int // by node: larger writes to its raft streams are lost, as in an MTU black hole
-	largeHandshakes    bool           // maxWrite also prevents new connections, as with TLS
+	bandwidth          map[string]int           // by node: bytes per second that each of its raft streams receives
+	distance           map[string]time.Duration // by node: delay of each write of its raft streams
+	maxWrite           map[string]int           // by node: larger writes to its raft streams are lost, as in an MTU black hole
+	largeHandshakes    bool                     // maxWrite also prevents new connections, as with TLS
 	// dropReply reports whether to drop the reply to a frame after it was handled.
 	dropReply func(from, to string, kind uint8) bool
 	// before is called before each frame is handled.
@@ -87,6 +88,12 @@ func (n *testNetwork) setSlowNode(id string, late time.Duration) {
 // setBandwidth limits the bytes per second that each raft stream of one node receives.
 func (n *testNetwork) setBandwidth(id string, rate int) {
 	n.change(func() { n.bandwidth[id] = rate })
+}
+
+// setDistance adds a round-trip time to each request that a follower receives. Unlike with setSlowNode, it does not depend on
+// the size of the request, because only the response is delayed.
+func (n *testNetwork) setDistance(id string, roundTrip time.Duration) {
+	n.change(func() { n.distance = map[string]time.Duration{id: roundTrip} })
 }
 
 func (n *testNetwork) heal() { n.change(func() { clear(n.cut) }) }
@@ -281,11 +288,15 @@ func (c *partitionableConn) Write(b []byte) (int, error) {
 	c.w.mu.Lock()
 	limit := max(c.w.maxWrite[c.from], c.w.maxWrite[c.to])
 	rate := c.w.bandwidth[c.to]
+	delay := c.w.distance[c.from]
 	c.w.mu.Unlock()
 
 	if rate > 0 {
+		delay += time.Duration(len(b)) * time.Second / time.Duration(rate)
+	}
+	if delay > 0 {
 		select {
-		case <-time.After(time.Duration(len(b)) * time.Second / time.Duration(rate)):
+		case <-time.After(delay):
 		case <-expired:
 			return 0, os.ErrDeadlineExceeded
 		case <-c.closed:

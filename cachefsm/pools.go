@@ -93,6 +93,7 @@ func (t *raftTransport) releaseFormerMembers(ctx context.Context) {
 			}
 		}
 		maps.DeleteFunc(t.catchingUp, func(id raft.ServerID, _ catchUpProgress) bool { return !isMember(id) })
+		maps.DeleteFunc(t.partLimits, func(id raft.ServerID, _ int) bool { return !isMember(id) })
 		t.mu.Unlock()
 	}
 }
