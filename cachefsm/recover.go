@@ -1,6 +1,7 @@
 package cachefsm
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -154,10 +155,22 @@ func (g *OfflineGroup) recover(cluster string, first []byte) error {
 		}
 	}
 
-	m := &recoveryFSM{fsm: newFSM(g.o.StateMachine), index: s.Index, cluster: cluster, first: first}
-	_, trans := raft.NewInmemTransport(raft.ServerAddress(g.o.ID))
-	return raft.RecoverCluster(raftConfig(&g.o, newRaftLogger(g.o.Log)), m, g.d.LogStore, g.d.StableStore, g.d.Snapshots, trans,
-		singleVoterConfig(g.o.ID, nodeName))
+	f := newFSM(g.o.StateMachine)
+	if _, err := replayStore(context.Background(), g.d, f); err != nil {
+		return err
+	}
+
+	f.beginCluster(s.Index, cluster, first)
+	if err := saveSnapshot(g.d.Snapshots, f, s.Index, s.Term, singleVoterConfig(g.o.ID, nodeName)); err != nil {
+		return err
+	}
+
+	// The snapshot replaces the log, whose entries have the old membership.
+	firstIndex, err := g.d.LogStore.FirstIndex()
+	if err != nil || firstIndex == 0 {
+		return err
+	}
+	return g.d.LogStore.DeleteRange(firstIndex, s.Index)
 }
 
 // singleVoterConfig returns a raft configuration with one voter.
@@ -165,26 +178,27 @@ func singleVoterConfig(id, nodeName string) raft.Configuration {
 	return raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: serverAddress(id, nodeName)}}}
 }
 
-// recoveryFSM is the FSM used for recovery and restore. After the old state is loaded, it sets the new cluster ID and
-// applies an initial op.
-type recoveryFSM struct {
-	*fsm
-	index   uint64 // index of the last entry of the old cluster
-	cluster string
-	first   []byte
+// beginCluster turns the state of an old cluster, whose last entry has the given index, into that of a new one. cluster and first
+// are as for Recover.
+func (f *fsm) beginCluster(index uint64, cluster string, first []byte) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if cluster != "" {
+		f.cluster = cluster
+	}
+	if len(first) > 0 {
+		f.state.Apply(index, f.at, first)
+	}
 }
 
-// Snapshot implements raft.FSM. raft calls it after applying all stored entries.
-func (r *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
-	r.mu.Lock()
-	if r.cluster != "" {
-		r.fsm.cluster = r.cluster
+// saveSnapshot stores the state of f as the first snapshot of a new cluster with the configuration c.
+func saveSnapshot(snapshots raft.SnapshotStore, f *fsm, index, term uint64, c raft.Configuration) error {
+	_, trans := raft.NewInmemTransport("") // only encodes the addresses
+	sink, err := snapshots.Create(raft.SnapshotVersionMax, index, term, c, 1, trans)
+	if err != nil {
+		return err
 	}
-	if len(r.first) > 0 {
-		r.state.Apply(r.index, r.at, r.first)
-	}
-	r.mu.Unlock()
-	return r.fsm.Snapshot()
+	return f.capture().Persist(sink)
 }
 
 // Restore creates a single-node group in o.Dir, which must not exist, from the data and index produced by Backup.
@@ -198,10 +212,13 @@ func Restore(o Options, backup io.Reader, index uint64, cluster string, first []
 }
 
 func restore(o *Options, backup io.Reader, index uint64, cluster string, first []byte) error {
-	m := &recoveryFSM{fsm: newFSM(o.StateMachine), index: max(index, 1), cluster: cluster, first: first}
-	if err := m.restore(backup); err != nil {
+	f := newFSM(o.StateMachine)
+	if err := f.restore(backup); err != nil {
 		return err
 	}
+
+	index = max(index, 1)
+	f.beginCluster(index, cluster, first)
 
 	if err := os.MkdirAll(filepath.Dir(o.Dir), 0o700); err != nil {
 		return err
@@ -215,19 +232,8 @@ func restore(o *Options, backup io.Reader, index uint64, cluster string, first [
 		return err
 	}
 
-	_, trans := raft.NewInmemTransport(raft.ServerAddress(o.ID))
 	// The new log starts after the snapshot, in term 1.
-	sink, err := snapshots.Create(raft.SnapshotVersionMax, m.index, 1, singleVoterConfig(o.ID, o.ID), 1, trans)
-	if err != nil {
-		return err
-	}
-
-	snapshot, err := m.Snapshot()
-	if err != nil {
-		return errors.Join(err, sink.Cancel())
-	}
-
-	if err := snapshot.Persist(sink); err != nil {
+	if err := saveSnapshot(snapshots, f, index, 1, singleVoterConfig(o.ID, o.ID)); err != nil {
 		return err
 	}
 	return atomicfile.SyncDir(o.Dir)

@@ -181,6 +181,60 @@ func TestBackupWithoutQuorumRequiresStale(t *testing.T) {
 	})
 }
 
+func TestStaleBackupHasWhatRecoveryWouldFind(t *testing.T) {
+	for name, tt := range map[string]struct {
+		snapshotEvery int
+		restart       bool
+	}{
+		"restart without a snapshot": {0, true},
+		"restart after a snapshot":   {16, true},
+		"no restart":                 {0, false}, // the survivor has not learned that the last write was committed
+	} {
+		t.Run(name, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				w.snapshotEvery = tt.snapshotEvery
+				all := w.startReady(3, withDisk)
+				w.makeLeader("cache", all[1])
+				survivor := all[0]
+				cluster := survivor.running().control.ClusterID()
+				for range 20 {
+					w.mustInc(all[1], "n")
+				}
+
+				time.Sleep(11 * time.Second) // for the snapshot
+				all[2].kill()                // so that the survivor must store each further write
+				for range 3 {
+					w.mustInc(all[1], "n")
+				}
+
+				all[1].kill()
+				if tt.restart {
+					survivor.kill()
+					survivor.start()
+				}
+
+				_, archive, err := backup.Create(w.t.Context(), survivor.running().backupSource(), true)
+				w.wantNoError(err)
+				defer archive.Close()
+
+				survivor.stop()
+				withDisk(survivor)
+				restored, err := backup.Restore(archive, survivor.cfg.Data, today)
+				w.wantNoError(err)
+				if restored.Backup.Cluster != cluster {
+					t.Errorf("the backup names the cluster %q, want %q", restored.Backup.Cluster, cluster)
+				}
+
+				survivor.start()
+				w.eventually(10*time.Second, "the restored node leads", func() bool { return w.leader("cache") == survivor })
+				if got := w.count(survivor, "n"); got != 23 {
+					t.Errorf("the counter holds %d, want 23", got)
+				}
+			})
+		})
+	}
+}
+
 // Any corruption or truncation of the state is detected, and a failed restore leaves no files behind.
 func TestCorruptBackupIsRejected(t *testing.T) {
 	runSim(t, func(w *simCluster) {
