@@ -25,6 +25,9 @@ func (n *Node) admitConfig() error {
 	}
 
 	if deps.ID == nil && !hasIdentity(cfg.Data) {
+		if err := cfg.CheckFirstStart(); err != nil {
+			return err
+		}
 		return errors.Join(slices.Concat(procsetup.Unsafe(cfg, procsetup.CurrentUser()), n.serving.Unsafe())...)
 	}
 
