@@ -49,6 +49,8 @@ type simMachine struct {
 	disk        simDisk
 	volume      *simVolume // nil: health checks are real
 
+	stopExtension atomic.Int64 // the latest argument of Deps.ExtendStop
+
 	embedding Embedding
 	memory    ProcessMemory // if it has a Heap, the node enforces the bound on memory
 
@@ -149,6 +151,7 @@ func (m *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 	m.actions = map[string]router.ActionBuilder{}
 	maps.Copy(m.actions, m.embedding.Actions)
 	deps.Embedding.Actions = m.actions
+	deps.ExtendStop = func(d time.Duration) { m.stopExtension.Store(int64(d)) }
 	deps.Version = m.version
 	deps.FormatLevel = m.formatLevel
 	deps.ProcessMemory = m.memory
