@@ -34,6 +34,16 @@ func wantUnsafeOutsideUWSGI(t *testing.T, line, text string) {
 	}
 }
 
+func TestEvictionThatLooksDisabledIsUnsafe(t *testing.T) {
+	const cache = "cache2 = name=a,items=5,"
+	for _, pair := range []string{"purge_lru=0", "purge_lru=False", "purge_lru=disabled", "lru=off"} {
+		wantUnsafeOutsideUWSGI(t, cache+pair, pair+" enables eviction")
+	}
+	for _, pair := range []string{"purge_lru=1", "lru=yes"} {
+		wantUnsafeOutsideUWSGI(t, cache+pair, "")
+	}
+}
+
 func TestUnknownWordInBooleanIsUnsafe(t *testing.T) {
 	const words = "yes, true, on or 1, or no, false, off or 0"
 	for _, value := range []string{"no ; later", `"no"`, "n", "disabled", "2"} {

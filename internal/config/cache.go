@@ -206,10 +206,7 @@ func (p *cacheParser) setCacheKey(spec *cache.Spec, e entry, kv keyValue) (err e
 		}
 	case "purge_lru", "lru":
 		spec.PurgeLRU = true
-		if !parseBool(kv.value) {
-			p.notice(e.position, "cache2: %s=%s enables eviction, because any value does in uWSGI; remove the key to disable it",
-				kv.key, kv.value)
-		}
+		p.checkEviction(e, kv)
 	case "blocks", "bitmap": // handled by applyBitmap
 	default:
 		return p.otherCacheKey(e, kv.key)

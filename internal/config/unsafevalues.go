@@ -20,6 +20,20 @@ func (p *limitParser) checkLimitKey(e entry, d *limiter.Definition) {
 	report(e.position, "limit: key: %q is constant text, the same for all clients; write a variable as in ${HTTP_X_API_KEY}", name)
 }
 
+// checkEviction reports a purge_lru= whose value is not a word for yes. A full cache would evict items that were meant to stay.
+func (p *cacheParser) checkEviction(e entry, kv keyValue) {
+	if parseBool(kv.value) && isBoolWord(kv.value) {
+		return
+	}
+
+	report := p.refuse
+	if e.forUWSGI {
+		report = p.notice
+	}
+	report(e.position, "cache2: %s=%s enables eviction, because any value does in uWSGI; remove the key to disable it, or write %s=1",
+		kv.key, kv.value, kv.key)
+}
+
 var emptyAlarmPassword = regexp.MustCompile(`;\s*auth_pass\s*=\s*(;|$)`)
 
 // checkAlarmPassword refuses an empty auth_pass=, which is usually a variable or a file without a value. The server would reject
