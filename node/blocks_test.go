@@ -75,7 +75,7 @@ func TestShortWindowsQuotasAndSlightlyEarlyRequestsStartNoBlock(t *testing.T) {
 
 		all[0].wantResponse("/early/k", 200)
 		time.Sleep(time.Minute - 130*time.Millisecond)
-		all[0].wantResponse("/early/k", 429)
+		all[0].wantResponse("/early/k", 200) // after a hold
 		all[0].wantBlock("early", "")
 	})
 }

@@ -83,7 +83,8 @@ func TestConfirmationsAreBoundedAndWriteNothing(t *testing.T) {
 
 func TestOnlySlightlyEarlyRequestsAreHeld(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		b := startDelayed(w, "name=held,rate=10/s", "name=off,rate=10/s,allowance=off", "name=quota,rate=10/s,rate=64/day,allowance=on")[0]
+		b := startDelayed(w, "name=held,rate=10/s", "name=off,rate=10/s,allowance=off", "name=short,rate=10/500ms",
+			"name=quota,rate=10/s,rate=64/day,allowance=on")[0]
 		wantImmediateRefusal := func(path string) {
 			w.t.Helper()
 			start := time.Now()
@@ -115,8 +116,20 @@ func TestOnlySlightlyEarlyRequestsAreHeld(t *testing.T) {
 		debit("/held/over", 10, 900*time.Millisecond)
 		b.wantResponse("/held/over", 200)
 
-		debit("/off/k", 10, 900*time.Millisecond)
-		wantImmediateRefusal("/off/k")
+		// The refusal of a key by one limit does not keep another from holding it.
+		debit("/held/k", 10, 0)
+		debit("/off/k", 10, 700*time.Millisecond)
+		wantImmediateRefusal("/held/k")
+		time.Sleep(200 * time.Millisecond)
+		b.wantResponse("/off/k", 200)
+
+		debit("/off/over", 10, 800*time.Millisecond)
+		wantImmediateRefusal("/off/over")
+		time.Sleep(100 * time.Millisecond)
+		wantImmediateRefusal("/off/over")
+
+		debit("/short/k", 10, 400*time.Millisecond)
+		wantImmediateRefusal("/short/k")
 
 		debit("/quota/k", 4, time.Second)
 		for range 5 {
@@ -166,6 +179,55 @@ func TestEarlyRequestIsHeldIfClientPausedAfterItsRefusal(t *testing.T) {
 		time.Sleep(time.Second)
 		b.wantResponse("/long/k", 200)
 	})
+}
+
+// retryAsTold exceeds the limit web on refuser, and expects next to admit the request after Retry-After. The last refusal is timed
+// so that rounding adds nothing to that header.
+func retryAsTold(w *simCluster, key string, refuser, next *simMachine) {
+	path := "/web/" + key
+	refuser.wantResponse(path, 200)
+	refuser.wantResponse(path, 429)
+	time.Sleep(time.Second)
+
+	d, err := refuser.running().limiter.Check(w.t.Context(), "web", api.LimitCheckRequest{Key: key})
+	if err != nil || d.Allowed {
+		w.t.Errorf("check: %+v, %v", d, err)
+		return
+	}
+	time.Sleep(d.RetryAfter % time.Second)
+
+	seconds, err := strconv.Atoi(refuser.respond(w.t.Context(), path).Header.Get("Retry-After"))
+	if err != nil {
+		w.t.Error(err)
+		return
+	}
+	time.Sleep(time.Duration(seconds) * time.Second)
+	next.wantResponse(path, 200)
+}
+
+// A follower learns the cluster time later than the leader.
+func TestClientThatObeysRetryAfterIsAdmittedByEveryNode(t *testing.T) {
+	for name, settings := range map[string]string{
+		"small rate":    "rate=1/5s",
+		"allowance off": "rate=640/5s,cost=640,allowance=off",
+		"block":         "rate=1/m,block=62s",
+	} {
+		t.Run(name, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				all := startDelayed(w, "name=web,"+settings)
+				w.net.Delay(10*time.Millisecond, 10*time.Millisecond)
+				time.Sleep(3 * time.Second) // the estimates of cluster time adapt to the delay
+
+				var clients sync.WaitGroup
+				for i, refuser := range all {
+					for j, next := range all {
+						clients.Go(func() { retryAsTold(w, fmt.Sprint(i, "-", j), refuser, next) })
+					}
+				}
+				clients.Wait()
+			})
+		})
+	}
 }
 
 func TestWaitingRequestUsesNothingOfOtherLimits(t *testing.T) {

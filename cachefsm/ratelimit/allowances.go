@@ -1,6 +1,7 @@
 package ratelimit
 
 import (
+	"hash/maphash"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -53,6 +54,7 @@ type Allowances struct {
 	cfg      AllowanceConfig
 	limits   map[string]*allowance
 	readings readingCache
+	refusals recentRefusals // of all limits, including those without an allowance
 
 	suspended atomic.Bool
 	holding   atomic.Int32 // number of limits whose allowance has not been returned
@@ -73,7 +75,6 @@ type allowance struct {
 	refused  atomic.Bool   // the last request for an allowance was refused, because the reserve is full
 	wake     chan struct{} // signals that admitted is no longer 0, or that a report is due early
 	current  *holding      // nil while requests cannot be admitted from memory
-	refusals recentRefusals
 }
 
 // holding is the volatile side of a holder.
@@ -86,10 +87,10 @@ type holding struct {
 // NewAllowances returns the allowances of the node that c belongs to.
 func (c *Client) NewAllowances(cfg AllowanceConfig) *Allowances {
 	as := &Allowances{client: c, cfg: cfg, limits: map[string]*allowance{}}
+	as.refusals.start = time.Now()
+	as.refusals.seed = maphash.MakeSeed()
 	for _, l := range cfg.Limits {
-		a := &allowance{Limit: l, size: AllowanceSize(l.Rates), wake: make(chan struct{}, 1)}
-		a.refusals.start = time.Now()
-		as.limits[l.Name] = a
+		as.limits[l.Name] = &allowance{Limit: l, size: AllowanceSize(l.Rates), wake: make(chan struct{}, 1)}
 	}
 	return as
 }

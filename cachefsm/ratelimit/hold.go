@@ -3,14 +3,16 @@ package ratelimit
 import (
 	"context"
 	"encoding/binary"
+	"hash/maphash"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
-// maxHold is how early a request may be for Allowances.Hold to delay it. It covers the interval and the commit of a report.
-// It determines the replicated state, through account.warrantsBlock.
+// maxHold is how early a request may be for Allowances.Hold to delay it. It covers the interval and the commit of a report, and
+// the lag of a node's estimate of cluster time. It determines the replicated state, through account.warrantsBlock.
 const maxHold = 150 * time.Millisecond
 
 // minRetryAfter is the shortest pause of a client that obeys Retry-After. Such a client can still be early, because the nodes'
@@ -20,9 +22,8 @@ const minRetryAfter = time.Second
 // Hold delays a refused request until it may fit, and reports whether it has done so. The caller must then decide the
 // request again, with new checks; Hold books and admits nothing. Otherwise the refusal is final.
 //
-// A request is held only if sliding windows of limits with an allowance are all that refuses it, and if it fits in them within
-// 150 ms. A key that this node has just refused, within both the last period and minRetryAfter, is over its limit, and is not
-// held. Holds share the pool and the budget of Client.Confirm.
+// A request is held only if it is slightly early for every limit that refuses it. A key that a limit has refused on this node
+// within minRetryAfter is over that limit, and is not held. Holds share the pool and the budget of Client.Confirm.
 func (as *Allowances) Hold(ctx context.Context, checks []Check, refusal Decision, budget *Confirmation) bool {
 	if budget.deadline.IsZero() {
 		*budget = refusal.confirmation
@@ -34,8 +35,8 @@ func (as *Allowances) Hold(ctx context.Context, checks []Check, refusal Decision
 	}
 
 	for i := range checks {
-		if a := as.limits[checks[i].Limit]; a != nil && checks[i].refuses(&refusal.Limits[i]) {
-			a.refusals.add(checks[i].Key)
+		if c := &checks[i]; c.refuses(&refusal.Limits[i]) {
+			as.refusals.add(c)
 		}
 	}
 	return false
@@ -50,35 +51,26 @@ func (as *Allowances) holdTime(checks []Check, limits []Status) (key Key, delay 
 			continue
 		}
 
-		a := as.limits[c.Limit]
-		period := st.refusingPeriod(c.Cost)
-		if a == nil || period == 0 || st.delay > maxHold || a.refusals.within(c.Key, min(period, minRetryAfter)) {
+		if !st.isSlightlyEarly(c.Cost) || as.refusals.has(c) {
 			return Key{}, 0, false
 		}
 
 		key = c.Key
-		delay = max(delay, st.delay)
+		delay = max(delay, st.RetryAfter)
 	}
 	return key, delay, delay > 0
 }
 
-// refusingPeriod returns the longest period of the windows that cost does not fit in. It returns 0 if the request is also
-// refused for another reason.
-func (st *Status) refusingPeriod(cost int64) (period time.Duration) {
-	if st.CostTooHigh || st.full || st.BlockedFor > 0 {
-		return 0
+// isSlightlyEarly reports whether a refusal of cost ends within maxHold. It is false if only windows shorter than minRetryAfter
+// refuse. They have no allowance, Retry-After outlasts them, and holds would replace most of their refusals.
+func (st *Status) isSlightlyEarly(cost int64) bool {
+	if st.RetryAfter <= 0 || st.RetryAfter > maxHold {
+		return false
 	}
 
-	for _, r := range st.Rates {
-		switch {
-		case r.Remaining >= cost:
-		case r.Kind.IsQuota():
-			return 0
-		default:
-			period = max(period, r.Period)
-		}
-	}
-	return period
+	return st.BlockedFor > 0 || slices.ContainsFunc(st.Rates, func(r RateStatus) bool {
+		return r.Remaining < cost && (r.Kind.IsQuota() || r.Period >= minRetryAfter)
+	})
 }
 
 // wait sleeps for delay, and returns true. It returns false if the budget or the pool does not permit that, or ctx is done.
@@ -94,33 +86,34 @@ func (as *Allowances) wait(ctx context.Context, key Key, delay time.Duration, bu
 	return clock.Sleep(ctx, delay)
 }
 
-// recentRefusals remembers when keys were last refused. It has a fixed size, and a key replaces another with the same slot.
-// A key that is forgotten is merely held once more. It is safe for concurrent use.
+// recentRefusals remembers when each limit last refused a key. It has a fixed size, and a key replaces another with the same
+// slot. A key that is forgotten is merely held once more. It is safe for concurrent use.
 type recentRefusals struct {
 	start time.Time
-	slots [4096]atomic.Uint64 // bits of the key, followed by the milliseconds since start
+	seed  maphash.Seed
+	slots [4096]atomic.Uint64 // bits of the key and the limit, followed by the milliseconds since start
 }
 
 // refusalTimeMask selects the time in a slot of recentRefusals. It suffices for 34 years.
 const refusalTimeMask = 1<<40 - 1
 
-func (r *recentRefusals) find(key Key) (slot *atomic.Uint64, fingerprint uint64) {
-	bits := binary.LittleEndian.Uint64(key[8:])
+func (r *recentRefusals) find(c *Check) (slot *atomic.Uint64, fingerprint uint64) {
+	bits := binary.LittleEndian.Uint64(c.Key[8:]) ^ maphash.String(r.seed, c.Limit)
 	return &r.slots[bits%uint64(len(r.slots))], bits&^refusalTimeMask | 1<<63 // never that of an empty slot
 }
 
-func (r *recentRefusals) add(key Key) {
-	slot, fingerprint := r.find(key)
+func (r *recentRefusals) add(c *Check) {
+	slot, fingerprint := r.find(c)
 	value := fingerprint | uint64(time.Since(r.start).Milliseconds())
 	if slot.Load() != value { // in a flood, most processors then only read the slot
 		slot.Store(value)
 	}
 }
 
-// within reports whether key was refused during the last period.
-func (r *recentRefusals) within(key Key, period time.Duration) bool {
-	slot, fingerprint := r.find(key)
+// has reports whether the limit of c has refused its key within minRetryAfter.
+func (r *recentRefusals) has(c *Check) bool {
+	slot, fingerprint := r.find(c)
 	value := slot.Load()
 	refused := time.Duration(value&refusalTimeMask) * time.Millisecond
-	return value&^refusalTimeMask == fingerprint && time.Since(r.start)-refused < period
+	return value&^refusalTimeMask == fingerprint && time.Since(r.start)-refused < minRetryAfter
 }

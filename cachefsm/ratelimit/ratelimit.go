@@ -72,7 +72,8 @@
 // slots, unsettled costs and refunds, which are given back. [Client.Confirm] checks such a refusal with the leader.
 //
 // An admission from memory counts from the commit of its report, and so leaves the window slightly late. Backdating it would
-// break the argument above. Instead, [Allowances.Hold] delays a request that is slightly early.
+// break the argument above. Instead, [Allowances.Hold] delays a request that is slightly early. It does so for limits without
+// an allowance too, because a replica's estimate of cluster time can lag behind the one from which Retry-After was computed.
 //
 // # Structure
 //
