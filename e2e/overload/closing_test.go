@@ -3,6 +3,7 @@
 package overload
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -87,13 +88,14 @@ func (g *loadTestGateway) dialUntilCleanup(client int) (conn net.Conn, err error
 	return conn, conn.SetDeadline(time.Now().Add(harness.WaitTimeout))
 }
 
-// floodUntilClosed runs f until the node has closed the given number of connections and during has returned.
+// floodUntilClosed runs f until the node has closed the given number of connections and during has returned. It uses
+// plainAddr if that is set.
 func (g *loadTestGateway) floodUntilClosed(f flood, sources int, closed float64, during func()) {
 	ctx, cancel := context.WithCancel(g.t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer cancel()
-	running.Go(func() { f.run(ctx, g.addr, sources) })
+	running.Go(func() { f.run(ctx, cmp.Or(g.plainAddr, g.addr), sources) })
 
 	harness.WaitUntil(g.t, "the node closes connections", func() bool {
 		time.Sleep(200 * time.Millisecond) // a scrape is costly
@@ -194,15 +196,16 @@ func (g *loadTestGateway) postSlowly(client int, protocol string, reuse bool) (r
 	return requests, failures
 }
 
+// surplusWebSockets exceed the capacity together with those of holdQuietWebSockets. They reconnect within 2 s.
+var surplusWebSockets = flood{protocol: overHTTP1, clients: 1800, send: func(conn net.Conn) {
+	if socket, err := upgradeToEchoSocket(conn); err == nil {
+		socket.Read(make([]byte, 1))
+	}
+	time.Sleep(rand.N(2 * time.Second))
+}}
+
 func TestShortRequestsAreServedBesideReconnectingWebSockets(t *testing.T) {
 	const visitors = 60
-	surplus := flood{protocol: overHTTP1, clients: 1800, send: func(conn net.Conn) {
-		if socket, err := upgradeToEchoSocket(conn); err == nil {
-			socket.Read(make([]byte, 1))
-		}
-		time.Sleep(rand.N(2 * time.Second))
-	}}
-
 	for name, sources := range closingSources {
 		t.Run(name, func(t *testing.T) {
 			g := startLoadTestNode(t, loadTestSetup{memory: closingNodeMemory})
@@ -222,13 +225,58 @@ func TestShortRequestsAreServedBesideReconnectingWebSockets(t *testing.T) {
 				return nil
 			}
 			g.holdQuietWebSockets(sources, func() {
-				g.floodUntilClosed(surplus, sources, 500, func() { g.atOnce("visitors", visitors, visit) })
+				g.floodUntilClosed(surplusWebSockets, sources, 500, func() { g.atOnce("visitors", visitors, visit) })
 			})
 
 			t.Logf("%d of %d requests were lost", lost.Load(), sent.Load())
 			if lost.Load() > sent.Load()/50 {
 				t.Error("more than 2 % of the requests were lost")
 			}
+		})
+	}
+}
+
+// postUntil sends 100 requests per second on conn until ctx is done, and expects every response. Each takes 300 ms.
+func (g *loadTestGateway) postUntil(ctx context.Context, conn loadTestConn) {
+	var requests sync.WaitGroup
+	var lost atomic.Int64
+	sent := 0
+	for start := time.Now(); ctx.Err() == nil; sent++ {
+		time.Sleep(time.Until(start.Add(time.Duration(sent) * 10 * time.Millisecond))) // a ticker would skip requests under load
+		requests.Go(func() {
+			if conn.post("/slow", strings.NewReader("order"), 5) != nil {
+				lost.Add(1)
+			}
+		})
+	}
+	requests.Wait()
+
+	g.t.Logf("%d of %d requests were lost", lost.Load(), sent)
+	if lost.Load() > 0 {
+		g.t.Error("requests were lost")
+	}
+}
+
+// The proxy's connection holds more memory than any other, because it carries 30 requests at a time. The WebSockets use no TLS,
+// so that their handshakes do not saturate the CPU and delay those requests.
+func TestMultiplexedShortRequestsAreServedBesideReconnectingWebSockets(t *testing.T) {
+	surplus := surplusWebSockets
+	surplus.protocol = ""
+
+	for name, sources := range closingSources {
+		t.Run(name, func(t *testing.T) {
+			plainAddr := testenv.FreeAddr(t)
+			g := startLoadTestNode(t, loadTestSetup{memory: closingNodeMemory, options: "http = " + plainAddr})
+			g.plainAddr = plainAddr
+			proxy := g.connect(1, overHTTP2, func(int) *net.Dialer { return clientDialer(firstAttacker) })[0]
+
+			ctx, cancel := context.WithCancel(t.Context())
+			var posting sync.WaitGroup
+			defer posting.Wait()
+			defer cancel()
+			posting.Go(func() { g.postUntil(ctx, proxy) })
+
+			g.holdQuietWebSockets(sources, func() { g.floodUntilClosed(surplus, sources, 1000, func() {}) })
 		})
 	}
 }

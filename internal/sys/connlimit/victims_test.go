@@ -82,3 +82,41 @@ func TestShortRequestsAreSparedWithinQuota(t *testing.T) {
 		}
 	}
 }
+
+func TestMultiplexedShortRequestsAreSparedWithinQuota(t *testing.T) {
+	const streams = 2000 // 78 MiB
+	for name, tt := range map[string]struct {
+		conn        connUsage // of peer 0
+		streamPeers int
+		wantClosed  bool
+	}{
+		"streams through the same proxy":   {conn: connUsage{short: true, bytes: 8 * mib}, streamPeers: 1},
+		"streams from other addresses":     {conn: connUsage{short: true, bytes: 4 * mib}, streamPeers: streams},
+		"over the quota":                   {conn: connUsage{short: true, bytes: 12 * mib}, streamPeers: 1, wantClosed: true},
+		"heavy peer beside ordinary peers": {conn: connUsage{short: true, bytes: 8 * mib}, streamPeers: streams, wantClosed: true},
+		"no short request":                 {conn: connUsage{bytes: mib}, streamPeers: 1, wantClosed: true},
+		"unfinished headers":               {conn: connUsage{starting: true, bytes: mib}, streamPeers: 1, wantClosed: true},
+	} {
+		var conns []connUsage
+		for i := range streams {
+			conns = append(conns, connUsage{account: new(Account), peer: peerPrefix(peerAddr(i % tt.streamPeers)), bytes: 40 << 10})
+		}
+		tt.conn.account = new(Account)
+		tt.conn.peer = peerPrefix(peerAddr(0))
+		conns = append(conns, tt.conn)
+
+		d := decision{stage: StageClosing, excess: 0.125, available: testLimit, firstRound: true}
+		victims := chooseVictims([]serverUsage{{role: RoleGateway, conns: conns}}, d)
+		if closed := slices.Contains(victims, tt.conn.account); closed != tt.wantClosed || len(victims) == 0 {
+			t.Errorf("%s: closed = %v among %d victims, want %v", name, closed, len(victims), tt.wantClosed)
+		}
+	}
+}
+
+func TestConnectionOverQuotaDoesNotExposeOtherShortRequests(t *testing.T) {
+	conns := []connUsage{{short: true, bytes: 40 << 10}, {short: true, bytes: 2 * mib}} // newest first
+	spareShortRequests(conns, mib)
+	if !conns[0].spared || conns[1].spared {
+		t.Errorf("spared: small %v, large %v; want only the small one", conns[0].spared, conns[1].spared)
+	}
+}
