@@ -5,44 +5,21 @@ package overload
 import (
 	"context"
 	"fmt"
-	"os"
-	"os/exec"
 	"strings"
 	"sync"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cohortd/cohort/e2e/internal/harness"
-	"github.com/cohortd/cohort/internal/testenv/cgroup"
 )
-
-// occupyMemory charges memory to the cgroup until the test ends. The kernel can neither reclaim it nor free it by killing a process.
-func occupyMemory(t *testing.T, c cgroup.Group, bytes int64) {
-	t.Helper()
-	fd, err := unix.MemfdCreate("occupied", unix.MFD_CLOEXEC)
-	if err != nil {
-		t.Fatal(err)
-	}
-	file := os.NewFile(uintptr(fd), "occupied")
-	t.Cleanup(func() { file.Close() })
-
-	args := append(c.Wrapper(), "head", "-c", fmt.Sprint(bytes), "/dev/zero")
-	fill := exec.Command(args[0], args[1:]...)
-	fill.Stdout = file
-	if err := fill.Run(); err != nil {
-		t.Fatal(err)
-	}
-}
 
 func TestFloodThatKillsLordCausesNoSecondCopy(t *testing.T) {
 	c := startFloodCluster(t, "", "")
 	lord := c.Nodes[0]
 	defer c.WatchEpochOverlap()()
 
-	// The lord shares its memory with programs that it does not account for. The OOM killer must choose the node, because the
-	// dangerous case is that the daemon outlives it.
-	occupyMemory(t, c.cgroups[0], floodedNodeMemory*3/4)
+	// A node reads its limit only at the start, so the lord now has less memory than it assumes. The OOM killer must choose the
+	// node, because the dangerous case is that the daemon outlives it.
+	c.cgroups[0].SetLimit(t, floodedNodeMemory/4)
 	harness.WriteFile(t, fmt.Sprintf("/proc/%d/oom_score_adj", lord.Cmd.Process.Pid), "1000")
 	c.cgroups[0].ExpectNoOOMKill(t)
 

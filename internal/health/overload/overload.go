@@ -22,11 +22,11 @@ func Register(h *host.Host, m *connlimit.OverloadManager) {
 
 	h.AddRecentNotice("memory-scarce", m.Closed.Last, func(age time.Duration) string {
 		return fmt.Sprintf("the node closed connections %s ago because a third of the available memory was in use; "+
-			"unless that was an attack, add a node, or give this one more than %d MiB and restart it", age, m.Limit()>>20)
+			"unless that was an attack, add a node, or give this one more than %s and restart it", age, describeLimit(m))
 	})
 	h.AddRecentNotice("memory-full", m.Refused.Last, func(age time.Duration) string {
 		return fmt.Sprintf("the node refused a request %s ago because half of the available memory was in use although it had closed connections; "+
-			"give it more than %d MiB and restart it, or look for a leak in its heap profile", age, m.Limit()>>20)
+			"give it more than %s and restart it, or look for a leak in its heap profile", age, describeLimit(m))
 	})
 
 	h.AddProblems(func() []host.Problem {
@@ -35,10 +35,19 @@ func Register(h *host.Host, m *connlimit.OverloadManager) {
 		}
 		return []host.Problem{{
 			Kind:   memoryExhausted,
-			Cause:  fmt.Sprintf("the process uses about half of its memory or more, and refusing requests for %s freed too little", connlimit.MaxRefusal),
+			Cause:  fmt.Sprintf("the process uses about half of the available memory or more, and refusing requests for %s freed too little", connlimit.MaxRefusal),
 			Remedy: "give the process more memory and restart it, or look for a leak in its heap profile",
 		}}
 	})
+}
+
+// describeLimit returns the memory of the node, and the part of it that other processes use.
+func describeLimit(m *connlimit.OverloadManager) string {
+	limit := fmt.Sprintf("%d MiB", m.Limit()>>20)
+	if others := m.Others() >> 20; others > 0 {
+		return fmt.Sprintf("%s (other processes use %d MiB of that)", limit, others)
+	}
+	return limit
 }
 
 func collectMetrics(metrics host.Metrics, m *connlimit.OverloadManager) {

@@ -36,14 +36,24 @@ func New(t testing.TB, limit int64) Group {
 	}
 	t.Cleanup(func() { awaitRemoval(t, dir) })
 
+	g := Group{dir: dir, v1: v1}
+	g.SetLimit(t, limit)
 	if v1 {
-		write(t, dir+"/memory.limit_in_bytes", limit)
 		write(t, dir+"/memory.swappiness", 0)
 	} else {
-		write(t, dir+"/memory.max", limit)
 		_ = os.WriteFile(dir+"/memory.swap.max", []byte("0"), 0) // absent without swap accounting
 	}
-	return Group{dir: dir, v1: v1}
+	return g
+}
+
+// SetLimit changes the memory limit to the given bytes.
+func (g Group) SetLimit(t testing.TB, limit int64) {
+	t.Helper()
+	file := "memory.max"
+	if g.v1 {
+		file = "memory.limit_in_bytes"
+	}
+	write(t, filepath.Join(g.dir, file), limit)
 }
 
 // memoryParent returns the nearest cgroup at or above that of the test whose children can have a memory limit.
