@@ -194,7 +194,8 @@ type DrainOptions struct {
 	Force bool // drain even if stopping the node would lose a quorum
 
 	// Wait is how long the node's lock holders and legion cron jobs may finish before they are stopped. If it is 0, lock
-	// holders are stopped at once, and the cron jobs that are running when the drain begins have DrainJobWait.
+	// holders are stopped at once, and cron jobs have DrainJobWait. Once the jobs that were running at first have ended, the
+	// node then starts no more.
 	Wait time.Duration
 }
 

@@ -189,6 +189,9 @@ type CronJob struct {
 	LastRun  *CronRun  `json:"last_run,omitempty"` // latest record in the history; nil if none
 	Disabled bool      `json:"disabled"`           // an operator has disabled the job
 	Failed   bool      `json:"failed"`             // it has the health problem cron-failed
+
+	// Unnamed means that Name is derived from the command. An edit of the job then starts a new history, and enables it.
+	Unnamed bool `json:"unnamed,omitempty"`
 }
 
 // CronRun is one run of a cron job, or consecutive scheduled times that it missed.

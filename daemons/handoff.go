@@ -305,6 +305,9 @@ func (g *Guardian) Legion() string { return g.spec.Legion }
 // Epoch returns the legion epoch for which the guardian was started.
 func (g *Guardian) Epoch() uint64 { return g.spec.Epoch }
 
+// Inherited returns the Spec.Inherited with which the guardian was started.
+func (g *Guardian) Inherited() string { return g.spec.Inherited }
+
 // MatchesSpec reports whether the guardian runs the same daemons and hooks, and holds the same floating IPs, as c. It also
 // compares the inherited settings, unless c.Inherited is empty.
 func (g *Guardian) MatchesSpec(c Spec) bool {

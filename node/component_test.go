@@ -35,7 +35,7 @@ func TestComponentListFollowsConfig(t *testing.T) {
 		"alone": {
 			config.Config{},
 			Deps{},
-			[]string{"client turns", "admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "upstream names", "upstream probes", "commands", "state size", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy"},
+			[]string{"client turns", "admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "upstream names", "upstream probes", "commands", "cron", "state size", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy"},
 		},
 		"with everything": {
 			config.Config{
@@ -43,27 +43,27 @@ func TestComponentListFollowsConfig(t *testing.T) {
 				Daemons: []daemons.Daemon{{Name: "own", Command: "sleep 1000"}, {Name: "lord's", Command: "sleep 1000", Legion: "blue"}},
 			},
 			Deps{},
-			[]string{"client turns", "admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "legion blue", "lock holders", "voter addresses", "upstream names", "upstream probes", "daemons", "health", "commands", "state size", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy", "memory bound", "gateway"},
+			[]string{"client turns", "admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "legion blue", "lock holders", "voter addresses", "upstream names", "upstream probes", "daemons", "health", "commands", "cron", "state size", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy", "memory bound", "gateway"},
 		},
 		"with acme": { // the gateway answers the challenges of its orders
 			config.Config{ACME: acme.Config{Names: []string{"example.org"}}, Gateway: gateway.Config{Listen: []gateway.ListenerConfig{{Addr: "127.0.0.1:0"}}}},
 			Deps{},
-			[]string{"client turns", "admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "upstream names", "upstream probes", "commands", "state size", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy", "memory bound", "gateway", "acme"},
+			[]string{"client turns", "admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "upstream names", "upstream probes", "commands", "cron", "state size", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy", "memory bound", "gateway", "acme"},
 		},
 		"with an alarm": { // the monitor stops after the legions
 			config.Config{Legions: []legion.Config{blue}, Alarm: alarm.Config{Alarms: []alarm.Spec{ops}}},
 			Deps{},
-			[]string{"client turns", "admin socket", "alarms", "control group", "cache group", "bootstrap", "cluster health", "sweep", "monitor", "events", "lock service", "legion blue", "lock holders", "voter addresses", "upstream names", "upstream probes", "commands", "state size", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy"},
+			[]string{"client turns", "admin socket", "alarms", "control group", "cache group", "bootstrap", "cluster health", "sweep", "monitor", "events", "lock service", "legion blue", "lock holders", "voter addresses", "upstream names", "upstream probes", "commands", "cron", "state size", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy"},
 		},
 		"with daemons of a legion only": {
 			config.Config{Daemons: []daemons.Daemon{{Name: "lord's", Command: "sleep 1000", Legion: "blue"}}},
 			Deps{},
-			[]string{"client turns", "admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "upstream names", "upstream probes", "health", "commands", "state size", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy"},
+			[]string{"client turns", "admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "lock holders", "voter addresses", "upstream names", "upstream probes", "health", "commands", "cron", "state size", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy"},
 		},
 		"simulated": {
 			config.Config{Legions: []legion.Config{blue}},
 			Deps{Network: noNetwork{}, WorkloadStarter: &fakeStarter{}, Memory: true, ID: cluster.NewIdentity("", 1)},
-			[]string{"client turns", "control group", "cache group", "bootstrap", "cluster health", "events", "lock service", "legion blue", "lock holders", "voter addresses", "upstream names", "upstream probes", "commands", "state size", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy"},
+			[]string{"client turns", "control group", "cache group", "bootstrap", "cluster health", "events", "lock service", "legion blue", "lock holders", "voter addresses", "upstream names", "upstream probes", "commands", "cron", "state size", "caches", "limit slots", "limiter", "key sets", "admin gate", "policy"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -168,7 +168,7 @@ func TestDrainWaitsForCronJob(t *testing.T) {
 }
 
 // job1 overlaps itself, so there is no moment without a running job.
-func TestDefaultDrainWaitsOnlyForJobsThatWereRunning(t *testing.T) {
+func TestDefaultDrainInterruptsNoJob(t *testing.T) {
 	for name, drain := range map[string]func(all []*simMachine) error{
 		"local":   func(all []*simMachine) error { return all[2].callAPI("POST /v1/drain", new(any)) },
 		"relayed": func(all []*simMachine) error { return all[0].callAPI("POST /v1/members/n3/drain", new(any)) },
@@ -196,9 +196,20 @@ func TestDefaultDrainWaitsOnlyForJobsThatWereRunning(t *testing.T) {
 					w.t.Error("the draining node leads the control group")
 				}
 
-				w.wantLord(3*time.Second, all[1])
+				// The last run of job1 has started at most 20 s before job0 ends.
+				w.wantStableLord(duration-20*time.Second, all[2])
+				w.wantLord(24*time.Second, all[1])
 				w.wantNoError(<-done)
 				all[0].wantOutcomes("succeeded n3")
+
+				var runs []api.CronRun
+				w.wantNoError(all[0].callAPI("GET /v1/crons/job1/runs", &runs))
+				has := func(outcome string) bool {
+					return slices.ContainsFunc(runs, func(r api.CronRun) bool { return r.Outcome == outcome })
+				}
+				if has("interrupted") || !has("missed") {
+					w.t.Errorf("want no interrupted run of job1, and missed ones: %+v", runs)
+				}
 			})
 		})
 	}

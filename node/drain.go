@@ -13,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // LongestStop returns how long a shutdown may take if every program uses all the time that it is allowed. A drain takes no
@@ -44,8 +45,8 @@ func (n *Node) restoreDrain() error {
 	return err
 }
 
-// forRunningJobs is the default wait of a drain: none for lock holders, and api.DrainJobWait for the cron jobs that are
-// running when it begins.
+// forRunningJobs is the default wait of a drain: none for lock holders, and api.DrainJobWait in total for cron jobs.
+// See cron.Runner.Drain.
 const forRunningJobs time.Duration = -1
 
 // applyDrain turns draining on or off. The change takes effect even if it cannot be saved, because a node with a
@@ -69,6 +70,7 @@ func (n *Node) applyDrain(on bool, wait time.Duration) error {
 	for _, l := range n.legions {
 		n.crons.CancelDrain(l.Name())
 		if on && wait == forRunningJobs {
+			l.SetDrainWait(api.DrainJobWait)
 			n.letRunningJobsFinish(l)
 		} else {
 			l.SetDrainWait(wait)
@@ -86,10 +88,18 @@ func (n *Node) applyDrain(on bool, wait time.Duration) error {
 	return nil
 }
 
-// letRunningJobsFinish delays the handover of l until its running cron jobs have finished. Only the legion's wait survives
-// a reload, which then lasts until no job is running.
+// resumeJobWaits continues a default drain of the previous binary. Each legion has kept its deadline, but a legion with
+// overlapping jobs would reach it unless they are held.
+func (n *Node) resumeJobWaits(h *upgrade.Handoff) {
+	for _, l := range n.legions {
+		if state := h.Legions[l.Name()]; h.Draining && state != nil && state.DrainWait.For == api.DrainJobWait {
+			n.letRunningJobsFinish(l)
+		}
+	}
+}
+
+// letRunningJobsFinish ends the drain wait of l once its cron jobs have finished and no more start.
 func (n *Node) letRunningJobsFinish(l *legion.Legion) {
-	l.SetDrainWait(api.DrainJobWait)
 	jobs := n.crons.Drain(l.Name(), func() { l.SetDrainWait(0) })
 	if len(jobs) > 0 {
 		n.log.Info("drain waits for cron jobs", "legion", l.Name(), "jobs", jobs, "max_wait", api.DrainJobWait)

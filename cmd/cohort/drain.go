@@ -2,15 +2,18 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 func (c *cli) drainCommand() *cobra.Command {
@@ -23,8 +26,11 @@ Raft groups. The node stays ineligible until "cohort drain --off", even if it
 restarts. The command returns when other nodes have taken over, so the node can
 then be stopped safely.
 
-A legion first waits up to an hour for its cron jobs that are running when the
-drain begins. Programs under "cohort lock" on this node are stopped and named.
+A legion first waits for its running cron jobs. When those have ended, it starts
+no more, and waits for the jobs that have started meanwhile. Both waits together
+last an hour at most. A run that is held past its minute is recorded as missed.
+
+Programs under "cohort lock" on this node are stopped and named.
 With --wait, lock holders and all cron jobs of legions may finish for that long
 instead, while the node gets no new lock. --wait 0 stops them at once.
 Interrupting the command does not cancel the drain.
@@ -47,12 +53,15 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 				options.Wait = api.NoDrainWait
 			}
 
+			stopAnnouncing := func() {}
 			if !off {
 				hasHolders := announceHolders(cmd, node)
 				s, _ := node.Status(cmd.Context()) // the drain reports its own errors
 				options.Wait = announceCronJobs(cmd.ErrOrStderr(), s, options.Wait, hasHolders)
+				stopAnnouncing = announceLaterCronJobs(cmd.Context(), cmd.ErrOrStderr(), node.Status, s, options.Wait)
 			}
 			result, err := node.Drain(cmd.Context(), !off, options)
+			stopAnnouncing()
 
 			// A conflict means that the drain was refused. After other errors, it may have taken effect.
 			if refusal := (*api.Error)(nil); !off && (!errors.As(err, &refusal) || refusal.Kind != api.Conflict) {
@@ -87,7 +96,7 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 // The node applies the default wait, and a node that has not been upgraded yet may have none. The wait is then requested
 // explicitly, unless that would also delay the stop of lock holders.
 func announceCronJobs(stderr io.Writer, s api.Status, wait time.Duration, hasHolders bool) time.Duration {
-	running := slices.DeleteFunc(slices.Clone(s.Crons), func(j api.CronJob) bool { return j.Legion == "" || j.Running == 0 })
+	running := legionJobsInProgress(s)
 	if len(running) > 0 && wait == 0 && s.Version != versionText() {
 		if hasHolders {
 			fmt.Fprintf(stderr, "warning: the node runs version %s, which may stop its running cron jobs; --wait lets them finish\n", s.Version)
@@ -104,7 +113,48 @@ func announceCronJobs(stderr io.Writer, s api.Status, wait time.Duration, hasHol
 		fmt.Fprintf(stderr, "waiting for cron job %s of legion %s; it is stopped if it still runs after %v, or by `cohort drain --wait 0`\n",
 			j.Name, j.Legion, cmp.Or(wait, api.DrainJobWait))
 	}
+	if len(running) > 0 && wait == 0 {
+		fmt.Fprintln(stderr, "after that, the legion starts no job, and waits for those that have started meanwhile; "+
+			"a run that is held past its minute is recorded as missed")
+	}
 	return wait
+}
+
+func legionJobsInProgress(s api.Status) []api.CronJob {
+	return slices.DeleteFunc(slices.Clone(s.Crons), func(j api.CronJob) bool { return j.Legion == "" || j.Running == 0 })
+}
+
+// announceLaterCronJobs names, once, each job that starts while a drain waits for those that were running in first. It does
+// so in the background, until the caller calls stop.
+func announceLaterCronJobs(
+	ctx context.Context, stderr io.Writer, status func(context.Context) (api.Status, error), first api.Status, wait time.Duration,
+) (stop func()) {
+	if wait == api.NoDrainWait {
+		return func() {}
+	}
+
+	announced := map[string]bool{}
+	for _, j := range legionJobsInProgress(first) {
+		announced[j.Name] = true
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for clock.Sleep(ctx, time.Second) {
+			s, _ := status(ctx) // the drain reports its own errors
+			for _, j := range legionJobsInProgress(s) {
+				if !announced[j.Name] {
+					announced[j.Name] = true
+					fmt.Fprintf(stderr, "also waiting for cron job %s of legion %s, which has started meanwhile\n", j.Name, j.Legion)
+				}
+			}
+		}
+	})
+	return func() {
+		cancel()
+		wg.Wait()
+	}
 }
 
 // drainWarnings returns a warning for each legion in which no other member can be lord. It takes the drain flags from the

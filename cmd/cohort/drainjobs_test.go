@@ -1,8 +1,10 @@
 package main
 
 import (
+	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cohortd/cohort/api"
@@ -28,8 +30,29 @@ func TestAnnounceCronJobsSaysWhatTheDrainDoes(t *testing.T) {
 
 		var out strings.Builder
 		wait := announceCronJobs(&out, s, tt.wait, tt.hasHolders)
-		if got := out.String(); wait != tt.wantWait || !strings.HasPrefix(got, tt.want) || strings.Count(got, "\n") != 1 {
+		got, rest, _ := strings.Cut(out.String(), "\n")
+		if wait != tt.wantWait || !strings.HasPrefix(got, tt.want) {
 			t.Errorf("%s: wait %v and output %q, want %v and %q", name, wait, got, tt.wantWait, tt.want)
 		}
+		if holdsJobs := name == "default"; strings.Contains(rest, "recorded as missed") != holdsJobs || (rest != "" && !holdsJobs) {
+			t.Errorf("%s: further output %q", name, rest)
+		}
 	}
+}
+
+func TestDrainNamesEachLaterCronJobOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		backup := api.CronJob{Name: "backup", Legion: "web", Running: 1}
+		status := func(context.Context) (api.Status, error) {
+			return api.Status{Crons: []api.CronJob{backup, {Name: "local", Running: 1}, {Name: "report", Legion: "web", Running: 1}}}, nil
+		}
+
+		var out strings.Builder
+		stop := announceLaterCronJobs(t.Context(), &out, status, api.Status{Crons: []api.CronJob{backup}}, 0)
+		time.Sleep(time.Minute)
+		stop()
+		if got, want := out.String(), "also waiting for cron job report of legion web, which has started meanwhile\n"; got != want {
+			t.Errorf("output %q, want %q", got, want)
+		}
+	})
 }

@@ -37,7 +37,7 @@ func startBackgroundJobs(t *testing.T, keys string) *harness.Cluster {
 	}
 
 	job := "cron2 = unique=1,uid=app,chdir=home," + keys
-	c.Nodes[0].ReloadWith(base+job+",name=local sh work.sh local\n"+job+",name=lord,legion=l sh work.sh lord\n", "exec")
+	c.Nodes[0].ReloadWith(base+job+",name=local sh work.sh local\n"+job+",name=lord,legion=l sh work.sh lord\n", "swap")
 	harness.WaitUntil(t, "the work runs", func() bool { return c.FileText("home/local") != "" && c.FileText("home/lord") != "" })
 	return c
 }
@@ -161,7 +161,7 @@ func TestCronRunWaitsAcrossExecReload(t *testing.T) {
 		harness.WaitUntil(t, name+" runs", func() bool { return harness.Exists(filepath.Join(c.Dir, name)) })
 	}
 
-	lord.ReloadWith(kept, "exec")
+	lord.ReloadWith(kept+"harakiri = 1h\n", "exec")
 	runs["removed"].Code()
 	harness.WriteFile(t, filepath.Join(c.Dir, "finish"), "")
 	runs["local"].Expect(0, "")

@@ -98,7 +98,7 @@ func TestCronJobOfOtherUserIsAlwaysStopped(t *testing.T) {
 			lord := c.Nodes[0]
 			epoch := c.Epoch(lord)
 			lord.ReloadWith(base+"cron2 = name=dump,legion=l,every=1s,uid=app"+tt.keys+
-				" mkdir ~/once || exit 0; trap '' TERM; (setsid sleep 90010 &); exec sleep 90010\n", "exec")
+				" mkdir ~/once || exit 0; trap '' TERM; (setsid sleep 90010 &); exec sleep 90010\n", "swap")
 			count := func() int {
 				return len(slices.DeleteFunc(c.Processes(), func(m harness.Process) bool { return m.Command != "sleep 90010" }))
 			}

@@ -35,7 +35,7 @@ func TestReloadAppliesGroupsAndTimeZoneOfCronJob(t *testing.T) {
 	wantGroups("64002 64005")
 
 	harness.Output(t, c.Dir, "sh", "-c", "echo staff:x:64005: >group")
-	p.ReloadWith(ini, "exec")
+	p.ReloadWith(ini, "swap")
 	wantGroups("64002")
 
 	harness.Output(t, c.Dir, "cp", "/usr/share/zoneinfo/Asia/Tokyo", "localtime")

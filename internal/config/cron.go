@@ -17,6 +17,7 @@ type cronParser struct {
 	legions *legionParser
 
 	defaultTimeout time.Duration // cron-harakiri: timeout of jobs that do not set their own
+	positions      []position    // of each job in Config.Crons
 }
 
 // options returns the option definitions for scheduled jobs.
@@ -27,31 +28,35 @@ func (p *cronParser) options() []option {
 			help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: run a command on a schedule, on every node that has this option. The five " +
 				"fields accept crontab syntax, such as `0 3 * * mon-fri`, and can be replaced with @daily or @every 90s. As in " +
 				"uWSGI, -1 in a field matches any value, and -N matches the multiples of N",
-			group: groupDaemons,
-			kind:  kindList,
-			set:   p.setCron(false, false),
+			group:  groupDaemons,
+			policy: true,
+			kind:   kindList,
+			set:    p.setCron(false, false),
 		},
 		{
-			name:  "unique-cron",
-			help:  "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like cron, but skip a run while the previous one is still running",
-			group: groupDaemons,
-			kind:  kindList,
-			set:   p.setCron(false, true),
+			name:   "unique-cron",
+			help:   "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like cron, but skip a run while the previous one is still running",
+			group:  groupDaemons,
+			policy: true,
+			kind:   kindList,
+			set:    p.setCron(false, true),
 		},
 		{
 			name:    "legion-cron",
 			aliases: []string{"cron-legion"},
 			help: "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like cron, but run the command only on the legion's lord, " +
 				"once for the whole cluster",
-			group: groupDaemons,
-			kind:  kindList,
-			set:   p.setCron(true, false),
+			group:  groupDaemons,
+			policy: true,
+			kind:   kindList,
+			set:    p.setCron(true, false),
 		},
 		{
 			name:    "unique-legion-cron",
 			aliases: []string{"unique-cron-legion"},
 			help:    "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like legion-cron, but skip a run while the previous one is still running",
 			group:   groupDaemons,
+			policy:  true,
 			kind:    kindList,
 			set:     p.setCron(true, true),
 		},
@@ -59,15 +64,17 @@ func (p *cronParser) options() []option {
 			name: "cron2",
 			help: "KEY=VALUE,... COMMAND: like cron, with optional named settings. The keys are minute, hour, day, month, week, " +
 				"every, tz, jitter, legion, unique, harakiri, missed, name, uid, gid, chdir and env (see docs/cron.md)",
-			group: groupDaemons,
-			kind:  kindList,
-			set:   p.setCron2,
+			group:  groupDaemons,
+			policy: true,
+			kind:   kindList,
+			set:    p.setCron2,
 		},
 		{
-			name:  "cron-harakiri",
-			help:  "TIME: the timeout after which a cron job is stopped, unless the job has its own harakiri= setting in cron2",
-			group: groupDaemons,
-			set:   setPositiveDuration(&p.defaultTimeout),
+			name:   "cron-harakiri",
+			help:   "TIME: the timeout after which a cron job is stopped, unless the job has its own harakiri= setting in cron2",
+			group:  groupDaemons,
+			policy: true,
+			set:    setPositiveDuration(&p.defaultTimeout),
 		},
 	}
 }
@@ -244,14 +251,18 @@ func (p *cronParser) addCron(e entry, job cron.Job) error {
 	}
 
 	*jobs = append(*jobs, job)
-	p.noteExternalSupervisor(e.position, job.Legion, "cron job "+job.Name, job.Command)
+	p.positions = append(p.positions, e.position)
 	return job.Check()
 }
 
-// finish applies cron-harakiri to the jobs that have no timeout of their own.
+// finish completes the names, and applies cron-harakiri to the jobs that have no timeout of their own.
 func (p *cronParser) finish() {
 	for i := range p.config.Crons {
-		switch j := &p.config.Crons[i]; j.Timeout {
+		j := &p.config.Crons[i]
+		p.nameAfterProgram(j)
+		p.noteExternalSupervisor(p.positions[i], j.Legion, "cron job "+j.Name, j.Command)
+
+		switch j.Timeout {
 		case 0:
 			j.Timeout = p.defaultTimeout
 		case unlimited:
@@ -259,6 +270,28 @@ func (p *cronParser) finish() {
 		}
 	}
 }
+
+// nameAfterProgram renames a job that is named after its leading "cd DIR &&". It runs when all jobs have a name, because
+// earlier releases do not rename, and no name may stand for another job than it does on their nodes.
+func (p *cronParser) nameAfterProgram(job *cron.Job) {
+	command := withoutChdir(job.Command)
+	program := programName(command, "")
+	if job.Named || command == job.Command || program == "" {
+		return
+	}
+
+	job.FormerName = job.Name
+	job.Name = uniqueName(program, func(name string) bool {
+		return slices.ContainsFunc(p.config.Crons, func(j cron.Job) bool { return j.Name == name || j.FormerName == name })
+	})
+}
+
+// leadingChdirs matches each "cd DIR &&" and "cd DIR;" at the start of a command. It does not match a directory with a command
+// substitution, whose end only a shell can find.
+var leadingChdirs = regexp.MustCompile(`^(?:cd[ \t]+(?:'[^']*'|"[^"\\(\x60]*"|\\.|[^'"\\(\x60;&|#\n])+(?:&&|;)[ \t]*)+`)
+
+// withoutChdir returns the part of a shell command that follows its leading changes of directory.
+func withoutChdir(command string) string { return leadingChdirs.ReplaceAllString(command, "") }
 
 // cronZones returns configdiff.Config.Zones, given its Legions.
 func (c *Config) cronZones(candidateOf map[string][]string) map[string]*time.Location {

@@ -39,7 +39,7 @@ func (c *Config) InheritedByDaemon(d daemons.Daemon) string {
 	return fmt.Sprintf("%x", sha256.Sum256(text))
 }
 
-// InheritedByLegion returns daemons.Spec.Inherited for a legion, whose programs share one guardian. It is empty if that
+// InheritedByLegion returns the daemons.Spec.Inherited that the guardian of a legion must have. It is empty if that
 // guardian runs no program.
 func (c *Config) InheritedByLegion(name string) string {
 	hasPrograms := map[string]bool{}

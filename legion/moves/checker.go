@@ -73,14 +73,14 @@ type Deps struct {
 
 // Checker decides in which legions this node may become lord. It is safe for concurrent use.
 type Checker struct {
-	deps    Deps
-	legions map[string]Config
-	key     string
-	wake    chan struct{}
+	deps Deps
+	key  string
+	wake chan struct{}
 
 	mu          sync.Mutex
+	legions     map[string]Config           // replaced, never modified
 	waiting     map[string]legion.MoveCheck // the legions for which this node is not cleared
-	generation  int                         // incremented when the check restarts
+	generation  int                         // incremented when the check restarts, or the legions change
 	connectedAt *clock.Reading              // when this node last knew a raft leader; nil before the first call of Result
 }
 
@@ -98,6 +98,21 @@ func NewChecker(legions map[string]Config, deps Deps) *Checker {
 		return c.report(from, r.Key), nil
 	})
 	return c
+}
+
+// SetLegions replaces the singletons after a reload that has kept the process. Like any reload, it keeps the results.
+func (c *Checker) SetLegions(legions map[string]Config) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.generation++
+	c.legions = legions
+	maps.DeleteFunc(c.waiting, func(name string, _ legion.MoveCheck) bool { return len(legions[name].Singletons) == 0 })
+}
+
+func (c *Checker) currentLegions() map[string]Config {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.legions
 }
 
 // restart discards the results. The caller must hold c.mu once c is shared.
@@ -145,7 +160,7 @@ func (c *Checker) report(caller, key string) report {
 	}
 
 	waiting := c.waitingLegions()
-	for name, l := range c.legions {
+	for name, l := range c.currentLegions() {
 		member := c.deps.Member(name)
 		holds := instance{c.deps.Host.ID(), c.deps.Incarnation}.holds(c.deps.State(name))
 		out := legionReport{
@@ -249,7 +264,7 @@ func (c *Checker) unresolved(ctx context.Context, peers *peerReports, all []conf
 // describe returns a line about one singleton of the named legion that has conflicts, or "" if there are none.
 func (c *Checker) describe(name string, all []conflict) string {
 	labels := map[string]string{}
-	for identity, label := range c.legions[name].Singletons {
+	for identity, label := range c.currentLegions()[name].Singletons {
 		labels[digest(c.key, identity)] = label
 	}
 

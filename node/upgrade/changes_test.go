@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/rollout"
 )
@@ -67,5 +68,32 @@ func TestChangesNameProgramsThatInheritASetting(t *testing.T) {
 
 	if got := current.InheritedByLegion("jobs"); got != "561a9f388c0acee54a594b07b6c61389d531ff58d5f99e512d84828bbc52ad82" {
 		t.Errorf("digest = %s; with another encoding, an upgrade restarts every daemon", got)
+	}
+}
+
+func TestCronJobsChangeLegionOnlyIfItsGuardianHasOtherSettings(t *testing.T) {
+	const (
+		idle = "[cohort]\nenv = A=1\nlegion = web 1\n"
+		job  = idle + "legion-cron = web @daily report\n"
+	)
+	current := loadConfig(t, idle).InheritedByDaemon(daemons.Daemon{})
+	for name, tt := range map[string]struct {
+		from, to, guardian string
+		changed            bool
+	}{
+		"first job":                        {idle, job, current, false},
+		"last job":                         {job, idle, current, false},
+		"first job and a variable":         {idle, job + "env = A=2", current, true},
+		"last job and a variable":          {job, idle + "env = A=2", current, false},
+		"last job and a daemon":            {job, idle + "legion-attach-daemon = web server", current, true},
+		"first job, outdated guardian":     {idle, job, "outdated", true},
+		"first job, guardian without them": {idle, job, "", true},
+		"no job, outdated guardian":        {idle, idle, "outdated", false},
+	} {
+		next := DigestWorkloads(loadConfig(t, tt.to), nil)
+		changes := changesSince(next, loadConfig(t, tt.from), nil, func(string) string { return tt.guardian })
+		if changed := len(changes.Legions) > 0; changed != tt.changed {
+			t.Errorf("%s: the legion has changed: %t, want %t", name, changed, tt.changed)
+		}
 	}
 }

@@ -91,6 +91,7 @@ func (c *Checker) Compare(ctx context.Context) []api.Notice {
 	wg.Go(func() { zones = c.fetchZones(ctx) }) // concurrently, so that a silent node costs one timeout
 	req := request{Key: rand.Text()}
 	replies := summaryMethod.CallAll(ctx, c.host, c.host.LiveMembers(), req)
+	renameItems(replies)
 	wg.Wait()
 
 	c.mu.Lock()

@@ -23,6 +23,9 @@ type Config struct {
 	Timing  map[string][]string // "legion-timing NAME" of each legion, without the settings that its candidates announce
 	Client  bool                // the node's role
 
+	// Renamed has the current name of each item that Legions lists under the name that earlier releases compare.
+	Renamed map[string]string
+
 	// Zones has the machine's time zone for each legion in Legions that has a cron job whose schedule depends on it.
 	Zones map[string]*time.Location
 }
@@ -34,6 +37,7 @@ type summary struct {
 	Shared  map[string][]byte   `json:"shared"`
 	Timing  map[string][]byte   `json:"timing,omitempty"`
 	Client  bool                `json:"client"`
+	Renamed map[string]string   `json:"renamed,omitempty"`
 }
 
 func (c Config) summarize(key string) summary {
@@ -43,6 +47,7 @@ func (c Config) summarize(key string) summary {
 		Shared:  hashValues(key, c.Shared),
 		Timing:  hashValues(key, c.Timing),
 		Client:  c.Client,
+		Renamed: c.Renamed,
 	}
 }
 
@@ -54,6 +59,23 @@ func hashValues(key string, byName map[string][]string) map[string][]byte {
 		sums[name] = mac.Sum(nil)
 	}
 	return sums
+}
+
+// renameItems gives the items of all legions their current names. A node of an earlier release does not know those, so it
+// gets the names of another node.
+func renameItems(replies []host.Reply[summary]) {
+	known := map[string]string{}
+	for _, r := range replies {
+		maps.Copy(known, r.Value.Renamed)
+	}
+
+	for _, r := range replies {
+		for _, items := range r.Value.Legions {
+			for i, item := range items {
+				items[i] = cmp.Or(r.Value.Renamed[item], known[item], item)
+			}
+		}
+	}
 }
 
 // legionProblems returns one problem for each legion whose candidates differ. nodes is indexed by node name.

@@ -93,7 +93,7 @@ func (r *Runner) fetchBackground(ctx context.Context, h *host.Host, j Job, runs 
 		return nil
 	}
 
-	background, _ := backgroundMethod.Call(ctx, h, lease.Holder, j.Name) // the history must be readable while the lord is down
+	background, _ := callForJob(ctx, h, backgroundMethod, lease.Holder, j) // the history must be readable while the lord is down
 	return background
 }
 
@@ -111,7 +111,9 @@ func (j Job) backgroundOf(run lord.Run, runs []lord.Run, background []Background
 		}
 	}
 
-	matching := slices.DeleteFunc(slices.Clone(background), func(b BackgroundRun) bool { return !slices.Equal(b.Env, j.env(run)) })
+	matching := slices.DeleteFunc(slices.Clone(background), func(b BackgroundRun) bool {
+		return !slices.Equal(b.Env, j.env(run)) && !slices.Equal(b.Env, j.formerEnv(run))
+	})
 	if len(matching) < alike {
 		return nil
 	}

@@ -62,7 +62,7 @@ func (j *jobState) mayHaveWaited(state lord.Job, run lord.Run) bool {
 // Each accounts for one run, so that a job that is added after an edit is not taken for the edited one.
 func (r *Runner) earlierEdits(legion string, at time.Time) (n int) {
 	skipped := func(run lord.Run) bool {
-		return run.Error == reasonEdited && run.Until.Equal(at) && run.Started.Before(r.created)
+		return run.Error == reasonEdited && run.Until.Equal(at) && run.Started.Before(r.loaded)
 	}
 	for _, j := range r.jobs {
 		if j.Legion == legion && slices.ContainsFunc(r.state(j).Runs, skipped) {
@@ -99,7 +99,11 @@ func (r *Runner) skipEdited(j *jobState, former lord.Run, last time.Time, epoch 
 // unconfiguredRuns returns the records of the jobs that this node does not configure: in a legion, or without one.
 func (r *Runner) unconfiguredRuns(legion string) (runs []lord.Run) {
 	if legion == "" {
-		return slices.Clone(r.removedRuns)
+		runs = slices.Clone(r.removedRuns)
+		for _, j := range r.retired {
+			runs = append(runs, j.local.Runs...) // a legion's job has none
+		}
+		return runs
 	}
 
 	for _, key := range r.deps.Leases.JobNames(legion) {
@@ -110,11 +114,17 @@ func (r *Runner) unconfiguredRuns(legion string) (runs []lord.Run) {
 	return runs
 }
 
-// loadRemoved returns the records on disk of the jobs that are no longer configured. It ignores what it cannot read.
-func (r *Runner) loadRemoved() (runs []lord.Run) {
+// loadRemoved returns the records on disk of the jobs that are neither known nor among jobs. It ignores what it cannot read.
+func (r *Runner) loadRemoved(known map[jobID]*jobState, jobs []Job) (runs []lord.Run) {
+	configured := map[jobID]bool{}
+	for _, j := range jobs {
+		configured[jobID{j.Legion, j.Key()}] = true
+	}
+
 	files, _ := os.ReadDir(r.deps.Dir)
 	for _, file := range files {
-		if key, ok := strings.CutSuffix(file.Name(), historySuffix); ok && !r.configured[jobID{"", key}] {
+		key, ok := strings.CutSuffix(file.Name(), historySuffix)
+		if id := (jobID{"", key}); ok && known[id] == nil && !configured[id] {
 			saved, _ := r.readHistory(key)
 			runs = append(runs, saved.Runs...)
 		}

@@ -33,6 +33,12 @@ func (j Job) env(run lord.Run) []string {
 	return env
 }
 
+// formerEnv is like env for a run that was started under FormerName.
+func (j Job) formerEnv(run lord.Run) []string {
+	j.Name = j.FormerName
+	return j.env(run)
+}
+
 // withResult returns run with the outcome that follows from o. canceled reports that the node stopped the command.
 func withResult(run lord.Run, o RunResult, canceled bool) lord.Run {
 	run.Outcome = lord.RunFailed
@@ -179,15 +185,17 @@ func (r *Runner) finish(j *jobState, run lord.Run) (err error) {
 // is that of the health problem; see Problems.
 func (r *Runner) report(j *jobState, run lord.Run) {
 	r.mu.Lock()
+	counts := r.counts[j.Name]
 	switch {
 	case run.Outcome == lord.RunSucceeded:
-		j.Succeeded++
+		counts.Succeeded++
 	case run.Error == reasonDisabled, run.Error == reasonStopped, run.Error == reasonEdited: // an alert on missed runs must not fire
 	case run.Outcome.IsMissed():
-		j.Missed++
+		counts.Missed++
 	default:
-		j.Failed++
+		counts.Failed++
 	}
+	r.counts[j.Name] = counts
 	r.mu.Unlock()
 
 	log := r.deps.Log.With("job", j.Name, "outcome", run.Outcome, "duration", run.Duration.Round(time.Millisecond))
@@ -275,10 +283,17 @@ func (r *Runner) save(j *jobState) {
 
 // retrySaves writes the history of every job whose last save failed.
 func (r *Runner) retrySaves() {
-	for _, j := range r.jobs {
+	var failed []*jobState
+	r.mu.Lock()
+	for j := range r.allJobs {
 		if j.saveFailed.Load() {
-			r.save(j)
+			failed = append(failed, j)
 		}
+	}
+	r.mu.Unlock()
+
+	for _, j := range failed {
+		r.save(j)
 	}
 }
 

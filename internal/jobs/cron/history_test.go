@@ -63,7 +63,7 @@ func TestHistoryIsSyncedBeforeJobStarts(t *testing.T) {
 
 	r.runCtx = t.Context()
 	r.startScheduled(r.jobs[0], b.claimOfThisMinute(), time.Time{})
-	if r.jobs[0].Succeeded != 1 {
+	if r.Status()[0].Succeeded != 1 {
 		t.Error("it did not run")
 	}
 }

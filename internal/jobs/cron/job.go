@@ -26,6 +26,10 @@ type Job struct {
 	CatchUp  bool          // run once for the latest missed time instead of skipping it
 	Timeout  time.Duration // the run is stopped after this long; 0 means no timeout
 	Where    string        // file:line of the definition, for error messages
+
+	// FormerName is the name that earlier releases derive from the command, if it differs from Name. Their nodes and the runs
+	// that they have started use it. No other job has it as either name.
+	FormerName string
 }
 
 // BackgroundTimeout is how long the background work of a job without a Timeout may run after its command has exited.

@@ -3,6 +3,7 @@ package cron
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -17,6 +18,15 @@ import (
 
 // runMethod starts the named job on the called node.
 var runMethod = host.Method[string, lord.Run]{Name: "cron.run"}
+
+// callForJob calls a method that takes the name of j on the node to, which may know the job only by its former name.
+func callForJob[T any](ctx context.Context, h *host.Host, m host.Method[string, T], to string, j Job) (T, error) {
+	result, err := m.Call(ctx, h, to, j.Name)
+	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Kind == api.NotFound && j.FormerName != "" {
+		return m.Call(ctx, h, to, j.FormerName)
+	}
+	return result, err
+}
 
 // Register adds what the runner offers to h.
 func (r *Runner) Register(h *host.Host) {
@@ -65,6 +75,7 @@ func (s Status) toAPI() api.CronJob {
 	job := api.CronJob{
 		Name: s.Name, Schedule: s.Schedule.String(), TimeZone: s.Zone.String(), Command: s.Command, Legion: s.Legion,
 		Unique: s.Unique, NextRun: s.Next, Running: s.Running, Disabled: s.State.Disabled, Failed: s.State.Failure.Outcome != "",
+		Unnamed: !s.Named,
 	}
 	if runs := s.State.Runs; len(runs) > 0 {
 		job.LastRun = new(s.runToAPI(runs[len(runs)-1]))
@@ -115,8 +126,10 @@ func (r *Runner) Problems() (problems []host.Problem) {
 }
 
 func (r *Runner) find(name string) (*jobState, error) {
-	for _, j := range r.jobs { // the list and the definitions never change
-		if j.Name == name {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, j := range r.jobs {
+		if j.Name == name || (j.FormerName != "" && j.FormerName == name) {
 			return j, nil
 		}
 	}
@@ -161,7 +174,7 @@ func (r *Runner) start(ctx context.Context, h *host.Host, j *jobState) (any, err
 		return nil, api.Errorf(api.Conflict, "job %s was not started: legion %s has no lord in this cluster", j.Name, j.Legion)
 	}
 
-	run, err := runMethod.Call(ctx, h, lease.Holder, j.Name)
+	run, err := callForJob(ctx, h, runMethod, lease.Holder, j.Job)
 	if err != nil {
 		for _, l := range h.Status().Legions {
 			if l.Name == j.Legion && l.Lord == "" { // without a quorum, the replica still names the last lord
@@ -198,6 +211,9 @@ func (r *Runner) setDisabled(disabled bool) func(context.Context, *host.Host, *j
 			Message: "cron job switched by an operator",
 			Attrs:   []any{"job", j.Name},
 		})
-		return r.Status()[slices.Index(r.jobs, j)].toAPI(), nil
+
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		return r.status(j, time.Now()).toAPI(), nil
 	}
 }

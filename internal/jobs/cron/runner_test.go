@@ -491,6 +491,14 @@ type fakeGroup struct {
 	epoch            uint64
 	replyDelay       time.Duration // delay of the reply to a command
 	replyAfterCancel bool          // a command returns its result even after the context is canceled
+	nextArrives      chan bool     // see delayNext
+}
+
+// delayNext makes the next command wait for a value from arrives, which says whether it is applied or lost.
+func (g *fakeGroup) delayNext(arrives chan bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.nextArrives = arrives
 }
 
 func (g *fakeGroup) apply(cmd []byte) op.Result {
@@ -529,6 +537,14 @@ func (g *fakeGroup) lordship(string) (context.Context, uint64, bool) {
 func (g *fakeGroup) Applied() <-chan struct{} { return nil }
 
 func (g *fakeGroup) Do(ctx context.Context, cmd []byte) (op.Result, error) {
+	g.mu.Lock()
+	arrives := g.nextArrives
+	g.nextArrives = nil
+	g.mu.Unlock()
+	if arrives != nil && !<-arrives {
+		return op.Result{}, context.DeadlineExceeded
+	}
+
 	result := g.apply(cmd)
 	g.mu.Lock()
 	delay, late := g.replyDelay, g.replyAfterCancel

@@ -62,9 +62,14 @@ func Daemon(d daemons.Status, now time.Time) stats.Daemon {
 	return out
 }
 
-// CronJobs combines the public description of each job with the state at the same position of jobs.
+// CronJobs combines the public description of each job with its state in jobs. A reload may have replaced the jobs
+// between the two snapshots, so it omits a job that is not at the same position in both.
 func CronJobs(public []api.CronJob, jobs []cron.Status) (all []stats.CronJob) {
 	for i, c := range public {
+		if i >= len(jobs) || jobs[i].Name != c.Name {
+			continue
+		}
+
 		fields := jobs[i].Schedule.UWSGIFields()
 		entry := stats.CronJob{
 			Fields: fields[:], Command: c.Command, Legion: c.Legion, Unique: c.Unique, Running: c.Running > 0,
