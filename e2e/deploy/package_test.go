@@ -93,6 +93,24 @@ func TestWorkflowsPassActionlint(t *testing.T) {
 	harness.Output(t, "../..", "make", "lint-workflows")
 }
 
+// The script runs on a private /etc, which has only root and the given users.
+func TestPackageAddsNewAndExistingUsersToAppGroup(t *testing.T) {
+	if os.Geteuid() != 0 {
+		testenv.SkipOrFail(t, "a mount namespace needs root")
+	}
+	const script = `mount -t tmpfs tmpfs /etc && mount -t tmpfs tmpfs /var/log &&
+		echo root:x:0:0::/root:/bin/sh >/etc/passwd && echo root:x:0: >/etc/group &&
+		for user in $0; do useradd --system --user-group "$user" || exit; done &&
+		sh preinstall.sh && id -Gn cohort && id -Gn cohort-app && id -Gn cohort-gateway`
+
+	for _, existing := range []string{"", "cohort-app", "cohort cohort-app cohort-gateway"} {
+		got := harness.Output(t, "../../packaging", "unshare", "--mount", "sh", "-c", script, existing)
+		if want := "cohort cohort-apps\ncohort-app cohort-apps\ncohort-gateway"; strings.TrimSpace(got) != want {
+			t.Errorf("with the existing users %q, the groups are %q, want %q", existing, got, want)
+		}
+	}
+}
+
 // The scripts call systemctl only where systemd runs, so the test gives them a private /run and a recording systemctl.
 func TestPackageScriptsStopNodeOnlyOnRemoval(t *testing.T) {
 	if os.Geteuid() != 0 {
