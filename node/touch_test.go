@@ -30,7 +30,7 @@ func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
 			}
 
 			cfg := touch.Config{Shared: []touch.File{{Path: "deploy", Command: "x"}}}
-			s := touch.NewClusterRunner(cfg, run, cachesvc.NewTouchCounts(b.running().cache), "", slog.New(slog.DiscardHandler))
+			s := touch.NewClusterRunner(cfg, touch.Executor{Run: run}, cachesvc.NewTouchCounts(b.running().cache), "", slog.New(slog.DiscardHandler))
 			components.Go(func() { s.Run(ctx, func() {}) }) // always nil
 		}
 

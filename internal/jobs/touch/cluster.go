@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
 
@@ -38,11 +37,9 @@ type ClusterRunner struct {
 }
 
 // NewClusterRunner returns a ClusterRunner for cfg.Shared.
-func NewClusterRunner(
-	cfg Config, run func(context.Context, daemons.Job) daemons.JobResult, counts Counter, statePath string, log *slog.Logger,
-) *ClusterRunner {
+func NewClusterRunner(cfg Config, executor Executor, counts Counter, statePath string, log *slog.Logger) *ClusterRunner {
 	return &ClusterRunner{
-		commandRunner: commandRunner{run, cfg.Timeout, log},
+		commandRunner: commandRunner{executor, cfg.Timeout, log},
 		files:         cfg.Shared,
 		counts:        counts,
 		statePath:     statePath,
@@ -90,7 +87,7 @@ func (r *ClusterRunner) follow(ctx context.Context, f File, done int64, known bo
 	}
 
 	for r.markHandled(f, done); ctx.Err() == nil; {
-		if now := r.counts.LocalCount(f.Path); now > done {
+		if now := r.counts.LocalCount(f.Path); now > done && r.inheritedRuns(f) == 0 {
 			r.markHandled(f, now)
 			if !r.runCommand(ctx, f, "touch") {
 				r.markHandled(f, done)

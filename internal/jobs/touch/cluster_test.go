@@ -19,6 +19,7 @@ type fakeCluster struct {
 	t         *testing.T
 	statePath string
 	runTime   time.Duration // duration of each command
+	inherited func(File) int
 
 	mu          sync.Mutex
 	committed   int64
@@ -70,7 +71,7 @@ func (c *fakeCluster) run(ctx context.Context, _ daemons.Job) daemons.JobResult 
 // startNode starts a ClusterRunner, simulating one run of the node.
 func (c *fakeCluster) startNode() (stop func()) {
 	cfg := Config{Shared: []File{{Path: "a", Command: "do"}}}
-	s := NewClusterRunner(cfg, c.run, c, c.statePath, slog.New(slog.DiscardHandler))
+	s := NewClusterRunner(cfg, Executor{Run: c.run, Inherited: c.inherited}, c, c.statePath, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(c.t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -172,7 +173,7 @@ func TestClusterTouchSurvivesUpgrade(t *testing.T) {
 func TestClusterRunnerTracksCommandsSeparately(t *testing.T) {
 	c := newFakeCluster(t)
 	a, b := File{Path: "a", Command: "x"}, File{Path: "a", Command: "y"}
-	s := NewClusterRunner(Config{}, nil, c, c.statePath, slog.New(slog.DiscardHandler))
+	s := NewClusterRunner(Config{}, Executor{}, c, c.statePath, slog.New(slog.DiscardHandler))
 	s.markHandled(a, 3)
 	s.markHandled(b, 4)
 	if saved := s.load(); len(saved) != 2 || saved[a.key()] != 3 || saved[b.key()] != 4 {

@@ -7,7 +7,7 @@ import (
 )
 
 func TestCountsFileMatchesGolden(t *testing.T) {
-	r := NewClusterRunner(Config{}, nil, nil, "", nil)
+	r := NewClusterRunner(Config{}, Executor{}, nil, "", nil)
 	r.markHandled(File{Legion: "web", Path: "/run/trigger", Command: "deploy"}, 3)
 	testenv.GoldenJSON(t, "counts", r.done)
 }

@@ -18,8 +18,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/cohortd/cohort/daemons"
 )
 
 const (
@@ -108,18 +106,16 @@ type scanResult struct {
 	started time.Time
 }
 
-// New returns a Watcher and performs its first scan. run must run a command and return when it has exited. After an
-// upgrade, known is the previous binary's result of [Watcher.Stamps]; any change since then is an event.
-func New(cfg Config, run func(context.Context, daemons.Job) daemons.JobResult, known map[string]Stamp, log *slog.Logger) *Watcher {
-	return newWatcher(cfg, stampOf, run, known, log)
+// New returns a Watcher and performs its first scan. After an upgrade, known is the previous binary's result of
+// [Watcher.Stamps]; any change since then is an event.
+func New(cfg Config, executor Executor, known map[string]Stamp, log *slog.Logger) *Watcher {
+	return newWatcher(cfg, stampOf, executor, known, log)
 }
 
-func newWatcher(
-	cfg Config, stamp func(string) Stamp, run func(context.Context, daemons.Job) daemons.JobResult, known map[string]Stamp, log *slog.Logger,
-) *Watcher {
+func newWatcher(cfg Config, stamp func(string) Stamp, executor Executor, known map[string]Stamp, log *slog.Logger) *Watcher {
 	cfg.On = cmp.Or(cfg.On, Created|Modified)
 	w := &Watcher{
-		cfg: cfg, commandRunner: commandRunner{run, cfg.Timeout, log}, stamp: stamp,
+		cfg: cfg, commandRunner: commandRunner{executor, cfg.Timeout, log}, stamp: stamp,
 		notifications: make(chan struct{}, 1), scans: make(chan scanResult, 1),
 	}
 
@@ -302,7 +298,7 @@ func (w *Watcher) claimEvent(file *fileState) (event Event, from Stamp, ok bool)
 	case event == 0 || w.handedOff:
 		return 0, from, false
 	case event&w.cfg.On == 0: // this kind of event is not enabled
-	case file.runs == 0 || (w.cfg.Overlap == Parallel && file.runs < maxParallelRuns):
+	case w.mayStart(file):
 		file.done = file.seen
 		return event, from, true
 	case w.cfg.Overlap != Skip:
@@ -313,6 +309,12 @@ func (w *Watcher) claimEvent(file *fileState) (event Event, from Stamp, ok bool)
 
 	file.done = file.seen
 	return 0, from, false
+}
+
+// mayStart reports whether the overlap policy admits another run of the file's command. The caller must hold mu.
+func (w *Watcher) mayStart(file *fileState) bool {
+	runs := file.runs + w.inheritedRuns(file.File)
+	return runs == 0 || (w.cfg.Overlap == Parallel && runs < maxParallelRuns)
 }
 
 // runCommands runs the file's command, and repeats it for events that occur in the meantime.

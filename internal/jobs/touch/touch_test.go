@@ -28,8 +28,9 @@ type watcherFixture struct {
 	stop func()       // stops the watcher and waits for it
 	logs bytes.Buffer // the watcher's log; read it only after stop
 
-	runTime time.Duration // duration of each command
-	stamp   func(string) Stamp
+	runTime   time.Duration // duration of each command
+	stamp     func(string) Stamp
+	inherited func(File) int
 
 	mu    sync.Mutex
 	fails error
@@ -49,7 +50,7 @@ func (f *watcherFixture) watch(cfg Config, known map[string]Stamp, names ...stri
 	for _, name := range names {
 		cfg.Files = append(cfg.Files, File{Path: f.path(name), Command: "do " + name})
 	}
-	f.Watcher = newWatcher(cfg, f.stamp, f.run, known, slog.New(slog.NewTextHandler(&f.logs, nil)))
+	f.Watcher = newWatcher(cfg, f.stamp, Executor{Run: f.run, Inherited: f.inherited}, known, slog.New(slog.NewTextHandler(&f.logs, nil)))
 	ctx, cancel := context.WithCancel(f.t.Context())
 	done := make(chan struct{})
 	f.start = time.Now()
@@ -442,7 +443,7 @@ func TestRunReturnsDespiteBlockedScan(t *testing.T) {
 		return Stamp{}
 	}
 
-	w := newWatcher(Config{Files: []File{{Path: t.TempDir() + "/a", Command: "x"}}}, stamp, nil, nil, slog.New(slog.DiscardHandler))
+	w := newWatcher(Config{Files: []File{{Path: t.TempDir() + "/a", Command: "x"}}}, stamp, Executor{}, nil, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- w.Run(ctx, cancel) }()
@@ -528,7 +529,7 @@ func TestRun(t *testing.T) {
 		return daemons.JobResult{}
 	}
 
-	w := New(Config{Files: []File{{Path: f.path("a"), Command: "x"}}}, run, nil, slog.New(slog.DiscardHandler))
+	w := New(Config{Files: []File{{Path: f.path("a"), Command: "x"}}}, Executor{Run: run}, nil, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	ready, done := make(chan struct{}), make(chan error)
 	go func() { done <- w.Run(ctx, func() { close(ready) }) }()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
@@ -35,6 +36,14 @@ func (m *Manager) openJobRunners() {
 
 // Jobs returns the runner of cron jobs, touch commands and lifecycle hooks.
 func (m *Manager) Jobs() *daemons.JobRunner { return m.jobs }
+
+// InheritedJobs returns the jobs that a previous binary started and that are still running.
+func (m *Manager) InheritedJobs() (jobs []daemons.UnfinishedJob) {
+	for _, g := range slices.Concat(m.adoptedJobs, m.guardians.all()) {
+		jobs = append(jobs, g.InheritedJobs()...)
+	}
+	return jobs
+}
 
 // Checks returns the runner of health checks.
 func (m *Manager) Checks() *daemons.JobRunner { return m.checks }
