@@ -13,9 +13,9 @@ var ErrFull = mule.ErrFull
 // Mule is a handle to a node-local message queue for background work. The consumer is either a function registered with
 // [Mule.Work] or an external command from the configuration. Each message is delivered at most once, to one worker.
 //
-// The queue is kept in memory. On shutdown the workers get five seconds to empty it, and the remaining messages are
-// lost. A message is also lost if its function panics. Both cases are logged. If the process is killed, all queued
-// messages are lost without a log entry.
+// On shutdown the workers get five seconds to empty the queue. The remaining messages are saved in the data directory, and
+// delivered after the next start. A message is lost if its function panics, which is logged. If the process is killed, all
+// queued messages are lost without a log entry.
 type Mule struct {
 	node *Node
 	name string
@@ -26,7 +26,7 @@ func (n *Node) Mule(name string) *Mule { return &Mule{n, name} }
 
 // Work defines the mule and has f called for each of its messages, from the given number of goroutines (at least one).
 // Several workers on one queue are what uWSGI calls a farm. The queue holds up to 100 messages. The context of f is
-// cancelled when a shutdown stops waiting for the queue.
+// cancelled when a shutdown stops waiting for the call, which is after at least five seconds.
 //
 // Call Work before [Node.Run], and at most once per mule. Run fails if the name is already in use.
 func (m *Mule) Work(goroutines int, f func(ctx context.Context, message []byte)) {
@@ -35,8 +35,8 @@ func (m *Mule) Work(goroutines int, f func(ctx context.Context, message []byte))
 }
 
 // Send queues a copy of message, which must be between 1 byte and 64 KiB long. It never blocks. It returns [ErrFull] if
-// the queue is full, and another error if the mule does not exist or the node is not running yet. After any error the
-// message is not delivered.
+// the queue is full, and another error if the mule does not exist or the node is not running yet or has stopped its
+// mules. After any error the message is not delivered.
 func (m *Mule) Send(message []byte) error {
 	running := m.node.running.Load()
 	if running == nil {

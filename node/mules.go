@@ -7,6 +7,14 @@ import (
 	"github.com/cohortd/cohort/node/upgrade"
 )
 
+func newMuleService(n *Node) (*mule.Service, error) {
+	dataDir := n.cfg.Data
+	if n.deps.Memory {
+		dataDir = ""
+	}
+	return mule.NewService(n.cfg.Mules, n.deps.Embedding.Mules, dataDir, n.upgrader.pending, n.log)
+}
+
 // muleState passes the sockets of the mule processes to the new binary.
 type muleState struct {
 	mules   *mule.Service

@@ -336,6 +336,40 @@ disable-logging = true
 	n.Stop()
 }
 
+// Each message takes 1 s, so the shutdown finds one in progress and several in the queue.
+func TestMuleQueueSurvivesCleanRestart(t *testing.T) {
+	t.Parallel()
+	testenv.RequireProgram(t, "python3")
+	c := harness.NewCluster(t, 1, "[uwsgi]\nmule = name=slow,cmd=python3 mule.py\nroute = ^/(\\d)$ mule:slow $1\nroute-run = return:200\n", nil)
+	slow := strings.Replace(muleScript, "    if message:\n", "    if message:\n        __import__('time').sleep(1)\n", 1)
+	harness.WriteFile(t, filepath.Join(c.Dir, "mule.py"), slow)
+	c.StartAll()
+	c.WaitReady()
+	n := c.Nodes[0]
+
+	want := ""
+	for i := range 10 {
+		res, err := http.Get("http://" + n.HTTP + "/" + strconv.Itoa(i))
+		if err != nil {
+			t.Fatal(err)
+		}
+		res.Body.Close()
+		want += strconv.Itoa(i) + "\n"
+	}
+
+	n.Stop()
+	n.Start()
+	harness.WaitFor(t, n.Log, "the last message is delivered", func() bool { return strings.Contains(c.FileText("got"), "9") })
+
+	n.Kill()
+	n.Start()
+	c.WaitReady()
+	n.Stop() // it would deliver a queue that the killed node had left
+	if got := c.FileText("got"); got != want {
+		t.Errorf("the mule finished %q, want %q", got, want)
+	}
+}
+
 // exampleScripts holds, for each uWSGI 1.9.9 example file, the shell commands that a new user would run before and
 // after starting the node, and their expected output. The file "node" is the node's log.
 var exampleScripts = map[string]struct{ before, then, want string }{

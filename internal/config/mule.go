@@ -87,6 +87,8 @@ func (p *daemonParser) finishMule(m muleSpec) error {
 		d.Touch = p.muleTouch
 	}
 
-	p.config.Mules = append(p.config.Mules, mule.Config{Name: m.name, Queue: m.queue, Socket: socket, User: user, Where: m.position.String()})
+	p.config.Mules = append(p.config.Mules, mule.Config{
+		Name: m.name, Instances: m.instances, Queue: m.queue, Socket: socket, User: user, Where: m.position.String(),
+	})
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -26,10 +27,11 @@ const DefaultQueueLen = 100
 
 // Config describes a background worker: one or more daemon processes that read messages from a shared queue.
 type Config struct {
-	Name   string
-	Queue  int    // queue capacity, in messages of up to 64 KiB each
-	Socket string // Unix socket from which the processes read messages
-	Where  string // "file:line" of the option, for error messages
+	Name      string
+	Instances int    // number of processes
+	Queue     int    // queue capacity, in messages of up to 64 KiB each
+	Socket    string // Unix socket from which the processes read messages
+	Where     string // "file:line" of the option, for error messages
 
 	User *syscall.Credential // of the processes; nil means the node's
 }
@@ -39,11 +41,13 @@ type Config struct {
 type Service struct {
 	processes []Config // mules that are external programs
 	funcs     []Func   // mules that are functions of the host application
+	file      string   // holds the queues from a shutdown until the next start; empty if there is none
 	upgrading func() bool
 	log       *slog.Logger
 
 	queues  map[string]*Queue            // by mule name
 	sockets map[string]*net.UnixListener // by mule name
+	idle    []net.Conn                   // of the processes that wait for another message during a shutdown
 }
 
 // Func is a mule that the host application implements. Run is called for each message, from Workers goroutines.
@@ -53,12 +57,15 @@ type Func struct {
 	Run     func(context.Context, []byte)
 }
 
-// NewService returns a service with an empty queue for each mule, or an error if a function reuses a name. upgrading reports
-// whether the node is stopping for an upgrade.
-func NewService(processes []Config, funcs []Func, upgrading func() bool, log *slog.Logger) (*Service, error) {
+// NewService returns a service with an empty queue for each mule, or an error if a function reuses a name. A shutdown saves
+// the queues in dataDir, unless that is empty. upgrading reports whether the node is stopping for an upgrade.
+func NewService(processes []Config, funcs []Func, dataDir string, upgrading func() bool, log *slog.Logger) (*Service, error) {
 	s := &Service{
 		processes: processes, funcs: funcs, upgrading: upgrading, log: log,
 		queues: map[string]*Queue{}, sockets: map[string]*net.UnixListener{},
+	}
+	if dataDir != "" {
+		s.file = filepath.Join(dataDir, fileName)
 	}
 
 	for _, m := range processes {
@@ -74,8 +81,11 @@ func NewService(processes []Config, funcs []Func, upgrading func() bool, log *sl
 	return s, nil
 }
 
-// Len returns the number of mules.
-func (s *Service) Len() int { return len(s.queues) }
+// HasWork reports whether Run must be called: there is a mule, or a file with messages that must not reach a later one.
+func (s *Service) HasWork() bool {
+	_, err := os.Stat(s.file)
+	return len(s.queues) > 0 || err == nil
+}
 
 // Listen binds the sockets of the mule processes. inherited returns a mule's socket from the previous binary, or nil.
 // Listen takes ownership of that file. If there was no space for a socket or its directory, Listen passes the error to skipped,
@@ -98,17 +108,16 @@ func (s *Service) Listen(inherited func(name string) *os.File, skipped func(erro
 // Register requeues the pending messages of the previous binary.
 func (s *Service) Register(h *host.Host) {
 	pending, _ := host.State(h, "mule_messages", s.takeMessages)
+	s.requeue(pending)
+}
+
+// requeue queues the messages that an earlier process has accepted, by mule.
+func (s *Service) requeue(pending map[string][][]byte) {
 	for name, messages := range pending {
-		lost := len(messages)
 		if q := s.queues[name]; q != nil {
-			for _, m := range messages {
-				if q.Send(m) == nil {
-					lost--
-				}
-			}
-		}
-		if lost > 0 {
-			s.log.Warn("mule messages dropped: the new configuration has no queue space for them", "mule", name, "messages", lost)
+			q.prepend(messages...)
+		} else {
+			s.log.Warn("mule messages dropped: the mule is no longer configured", "mule", name, "messages", len(messages))
 		}
 	}
 }
@@ -140,37 +149,96 @@ func listen(m Config, inherited *os.File) (*net.UnixListener, error) {
 	return l.(*net.UnixListener), nil
 }
 
-// Run delivers messages until ctx is done. On an upgrade, pending messages go to the new binary. On shutdown, the mules
-// get lifecycle.CallbackTimeout to consume them.
+// A shutdown delivers messages for up to drainTimeout. A mule then has finishTimeout for its last message, counted from the
+// start of the shutdown or from the delivery, whichever is later.
+const (
+	drainTimeout  = 5 * time.Second
+	finishTimeout = 5 * time.Second
+
+	// LongestStop is how long a shutdown can wait for the mules before it stops them.
+	LongestStop = drainTimeout + finishTimeout
+)
+
+// Run delivers messages until ctx is done, beginning with those that the last shutdown has saved. On an upgrade, pending
+// messages go to the new binary.
 func (s *Service) Run(ctx context.Context, ready func()) error {
-	work, stop := context.WithCancel(context.WithoutCancel(ctx))
-	defer stop()
-	var wg sync.WaitGroup
-	for name, l := range s.sockets {
-		wg.Go(func() { s.queues[name].Deliver(work, l) })
+	s.restore()
+
+	work, stopWork := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopWork()
+	var workers sync.WaitGroup
+	for _, m := range s.funcs {
+		workers.Go(func() { s.queues[m.Name].RunWorkers(work, m.Workers, m.Run, s.log.With("mule", m.Name)) })
 	}
 
-	for _, m := range s.funcs {
-		wg.Go(func() { s.queues[m.Name].RunWorkers(work, m.Workers, m.Run, s.log.With("mule", m.Name)) })
+	delivery, stopDelivery := context.WithCancel(work)
+	var deliveries sync.WaitGroup
+	for name, l := range s.sockets {
+		deliveries.Go(func() { s.queues[name].Deliver(delivery, l) })
 	}
 
 	ready()
 	<-ctx.Done()
-	if !s.upgrading() {
-		last, cancel := context.WithTimeout(work, lifecycle.CallbackTimeout)
-		defer cancel()
-		for name, q := range s.queues {
-			if left := q.WaitIdle(last); left > 0 {
-				s.log.Error("mule messages dropped at shutdown", "mule", name, "messages", left)
-			}
-		}
+	stopStarted := time.Now()
+	shuttingDown := !s.upgrading()
+	if shuttingDown {
+		s.drain(work)
 	}
 
-	stop()
-	if !lifecycle.RunOrAbandon(ctx, wg.Wait) {
+	stopDelivery()
+	deliveries.Wait()
+	if shuttingDown {
+		s.save() // now, because a supervisor may kill the node during the rest of a slow shutdown
+		s.awaitLastMessages(work, stopStarted)
+	}
+
+	stopWork()
+	if !lifecycle.RunOrAbandon(ctx, workers.Wait) {
 		s.log.Error("mule function timed out; continuing shutdown", "timeout", lifecycle.CallbackTimeout)
 	}
 	return nil
+}
+
+// drain lets the mules empty their queues, because the node may never start again with this data directory.
+func (s *Service) drain(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+	defer cancel()
+	for _, q := range s.queues {
+		q.WaitIdle(ctx)
+	}
+}
+
+// awaitLastMessages waits until the mules have finished the messages that they have received. Those are not delivered again,
+// so stopping a busy mule would lose its message.
+func (s *Service) awaitLastMessages(ctx context.Context, stopStarted time.Time) {
+	deadline := func(q *Queue) time.Time {
+		return stopStarted.Add(max(q.lastDelivered().Sub(stopStarted), 0) + finishTimeout)
+	}
+
+	for _, m := range s.funcs {
+		q := s.queues[m.Name]
+		limited, cancel := context.WithDeadline(ctx, deadline(q))
+		q.WaitIdle(limited)
+		cancel()
+	}
+
+	// A process shows that it has finished by connecting for another message.
+	for _, m := range s.processes {
+		q := s.queues[m.Name]
+		if q.lastDelivered().IsZero() {
+			continue
+		}
+
+		l := s.sockets[m.Name]
+		l.SetDeadline(deadline(q)) // an open socket supports deadlines
+		for range m.Instances {
+			conn, err := l.Accept()
+			if err != nil {
+				break
+			}
+			s.idle = append(s.idle, conn) // closing it would send an empty message
+		}
+	}
 }
 
 // DupSockets passes a duplicate of each socket to keep, which takes ownership of it. The sockets then stay open across an
@@ -214,8 +282,13 @@ func (s *Service) takeMessages() map[string][][]byte {
 	return pending
 }
 
-// Close closes the sockets.
+// Close closes the sockets. It saves the messages that a failed start or upgrade has left in the queues.
 func (s *Service) Close() {
+	s.save()
+
+	for _, conn := range s.idle {
+		conn.Close()
+	}
 	for _, l := range s.sockets {
 		l.Close()
 	}
@@ -244,7 +317,7 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 	text := scope.ParseTemplate(message)
 	return func(r *router.Request) router.Verdict {
 		err := s.Send(name, []byte(text.Expand(r)))
-		if errors.Is(err, ErrFull) {
+		if errors.Is(err, ErrFull) || errors.Is(err, errClosed) {
 			err = &router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: err}
 		}
 		if err != nil {
