@@ -50,6 +50,40 @@ func (c *Client) CheckUpstream(ctx context.Context, id, address string) (Upstrea
 	return result, err
 }
 
+// Unconfirmed is what the rollouts since the last successful one have begun to change. The next rollout checks it again,
+// even if every node already has the change.
+//
+// Unstable: see the package documentation.
+type Unconfirmed struct {
+	Changes  Changes          `json:"changes,omitzero"`
+	Failures []RolloutFailure `json:"failures,omitempty"`
+}
+
+// RolloutFailure says what has failed on a node after a rollout changed that node.
+//
+// Unstable: see the package documentation.
+type RolloutFailure struct {
+	NodeID string `json:"node_id"`
+	Legion string `json:"legion,omitempty"` // empty if the failure concerns none
+	Daemon string `json:"daemon,omitempty"` // likewise
+}
+
+// Unconfirmed returns the combined records of all live nodes.
+//
+// Unstable: see the package documentation.
+func (c *Client) Unconfirmed(ctx context.Context) (Unconfirmed, error) {
+	var u Unconfirmed
+	err := c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/rollout/unconfirmed", nil, &u)
+	return u, err
+}
+
+// SetUnconfirmed replaces the record on all live nodes.
+//
+// Unstable: see the package documentation.
+func (c *Client) SetUnconfirmed(ctx context.Context, u Unconfirmed) error {
+	return c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/rollout/unconfirmed/set", u, new(Unconfirmed))
+}
+
 // ReloadOptions modifies [Client.ReloadMember] and [Client.UpgradeMember].
 //
 // Unstable: see the package documentation.

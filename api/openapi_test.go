@@ -44,6 +44,7 @@ func TestOpenAPISchemasMatchTypes(t *testing.T) {
 		UpgradeAccepted{},
 		Rollout{},
 		UpstreamCheck{},
+		Unconfirmed{},
 		AuthTestRequest{},
 		AuthTestResponse{},
 		AlarmRequest{},

@@ -46,6 +46,8 @@ type UpgradeAccepted struct {
 	Changes Changes `json:"changes,omitzero"`
 	// RemovedInUse describes what the change removes although clients depend on it. Only a check sets it.
 	RemovedInUse []string `json:"removed_in_use,omitempty"`
+	// RemovedLegions lists the legions that the change removes. Only a check sets it.
+	RemovedLegions []string `json:"removed_legions,omitempty"`
 	// Notices lists the notices about the new configuration that the running one does not have. A check does not set it.
 	Notices []string `json:"notices,omitempty"`
 }

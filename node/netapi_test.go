@@ -344,6 +344,8 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(403, "POST /v1/members/n1/upgrade", "")
 		expect(403, "POST /v1/rollout", "")
 		expect(403, "POST /v1/rollout/upstream?node=n1&address=a", "")
+		expect(403, "GET /v1/rollout/unconfirmed", "")
+		expect(403, "POST /v1/rollout/unconfirmed/set", "{}")
 		expect(403, "POST /v1/upgrade", `{"reload":true}`)
 
 		all[0].kill()

@@ -58,7 +58,7 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		"/v1/legions/{name}/lord":   read + " anonymous wrong",
 		"/v1/upgrade":               nobody,
 		"/v1/members/{name}/status": nobody, "/v1/members/{name}/reload": nobody, "/v1/members/{name}/upgrade": nobody, "/v1/rollout": nobody,
-		"/v1/rollout/upstream": nobody, "/v1/leave": admin,
+		"/v1/rollout/upstream": nobody, "/v1/rollout/unconfirmed": nobody, "/v1/rollout/unconfirmed/set": nobody, "/v1/leave": admin,
 		"/v1/token": read, "/v1/limits/counts": read, "/v1/limits/history": read, "/v1/members/{name}/drain": admin,
 		"/v1/locks": read, "/v1/locks/stop": admin, "/v1/locks/acquire": nobody, "/v1/locks/renew": nobody, "/v1/locks/release": nobody, "/v1/clock": nobody,
 		"/v1/undeclared": nobody,

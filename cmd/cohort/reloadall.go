@@ -24,6 +24,7 @@ func (c *cli) rollOut(cmd *cobra.Command, opts rollout.Options) error {
 			printNodeReload(cmd.OutOrStdout(), n, nameWidth)
 		}
 	}
+	opts.Progress = func(text string) { fmt.Fprintln(cmd.ErrOrStderr(), text) }
 
 	nodes, notices, err := rollout.Run(cmd.Context(), client, opts)
 	if nodes != nil {

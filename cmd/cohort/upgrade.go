@@ -38,8 +38,9 @@ Returns when the node responds again. Exits with code 1 if an epoch ended or a
 daemon stopped although its configuration did not change.
 
 With --all, each node switches to the binary that it has installed, one at a
-time, and with the checks of "cohort reload --all". A node must run its new
-version for the time of --settle before the next one is upgraded.`,
+time, and with the checks and the wait for cron jobs of "cohort reload --all".
+A node must run its new version for the time of --settle before the next one is
+upgraded.`,
 	}
 
 	c.runUpgrade(cmd, &r)
@@ -71,7 +72,10 @@ named. The nodes are then reloaded one at a time: first those that are not
 ready, then the lord of a changed legion, then this one. After each, the changed
 daemons and applications must stay healthy for the time of --settle, and new
 upstreams must accept a connection. Otherwise the command stops, says how to go
-back, and exits with code 1.`,
+back, and exits with code 1. The next rollout checks those changes again.
+
+Changing or removing a legion stops its cron jobs. With --all, the command first
+waits for them for up to an hour, unless that legion is unhealthy.`,
 	}
 
 	c.runUpgrade(cmd, &api.UpgradeRequest{Reload: true})
@@ -82,6 +86,7 @@ back, and exits with code 1.`,
 func (c *cli) runUpgrade(cmd *cobra.Command, r *api.UpgradeRequest) {
 	all := cmd.Flags().Bool("all", false, cmd.Name()+" every node of the cluster, one at a time")
 	settle := cmd.Flags().Duration("settle", api.DefaultSettle, "`time` to stay healthy; 0 does not wait")
+	noWait := cmd.Flags().Bool("no-wait", false, "with --all, do not wait for the cron jobs of changed legions")
 	cmd.Flags().BoolVar(&r.Force, "force", false, "do not check moves between legions, new upstreams, or removed settings in use")
 	cmd.Flags().DurationVar(&r.LameDuck, "lame-duck", 0, "`time` to serve while not ready, before an exec")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -90,10 +95,12 @@ func (c *cli) runUpgrade(cmd *cobra.Command, r *api.UpgradeRequest) {
 			return usageError{fmt.Errorf("--lame-duck must be from 0 to %dh", api.MaxLameDuck/time.Hour)}
 		case *settle < 0 || (!*all && cmd.Flags().Changed("settle")):
 			return usageError{errors.New("--settle requires --all, and must not be negative")}
+		case *noWait && !*all:
+			return usageError{errors.New("--no-wait requires --all; a single node never waits for cron jobs")}
 		case *all && cmd.Flags().Changed("binary"):
 			return usageError{errors.New("--binary cannot be used with --all; install the new binary on each node")}
 		case *all:
-			return c.rollOut(cmd, rollout.Options{Upgrade: !r.Reload, Settle: *settle, Force: r.Force, LameDuck: r.LameDuck})
+			return c.rollOut(cmd, rollout.Options{Upgrade: !r.Reload, Settle: *settle, Force: r.Force, NoWait: *noWait, LameDuck: r.LameDuck})
 		}
 		return c.upgrade(cmd, *r)
 	}

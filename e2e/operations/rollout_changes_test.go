@@ -5,6 +5,7 @@ package operations
 import (
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"syscall"
 	"testing"
@@ -112,7 +113,7 @@ func TestRolloutAppliesInheritedSettings(t *testing.T) {
 	ini += "env = A=a\nenvdir = " + envdir + "\nunenv = VALOR\numask = 027\nchdir = %d\n"
 	for _, value := range []string{"first", "second"} {
 		harness.WriteFile(t, filepath.Join(envdir, "B"), value)
-		reloadAllWith(c, ini, 0, `\An3  reloaded [^\n]*still lord of idle`, "--settle", "500ms")
+		reloadAllWith(c, ini, 0, `\A(waiting for cron job [^\n]*\n)*n3  reloaded [^\n]*still lord of idle`, "--settle", "500ms")
 		for _, program := range []string{"own", "web", "cron"} {
 			awaitFile(c, "seen", program+" a "+value+" unset 0027 n3")
 		}
@@ -154,12 +155,46 @@ func TestRolloutReportsCronJobsThatItStops(t *testing.T) {
 			}
 
 			reloadAllWith(c, ini+"env = A=a\n", 0, `new configuration\n +changed: job backup of legion web was stopped\n`+
-				` +changed: job hung of legion web was stopped\nn\d`)
+				` +changed: job hung of legion web was stopped\nn\d`, "--no-wait")
 			for _, name := range []string{"backup", "hung"} {
 				c.Nodes[0].WaitAdminOutput("cron history "+name, "interrupted.*a reload stopped it")
 			}
 			lord.WaitAdminOutput("cron history local", "running")
 		})
+	}
+}
+
+func TestRolloutWaitsForCronJobsOfChangedLegion(t *testing.T) {
+	t.Parallel()
+	const ini = "[cohort]\nlegion = web $(VALOR)\nlegion-timing = web lease=30s\nlegion-attach-daemon = web sleep 1000\n" +
+		"cron2 = legion=web,name=backup,every=8760h sh job\n"
+	const job = "echo started >state; while [ ! -e finish ]; do sleep 0.05; done; echo finished >state; rm finish"
+	c := harness.StartWithOwnFiles(t, ini, map[string]string{"job": job})
+	lord := c.Nodes[2]
+
+	for _, step := range []struct{ command, ini string }{
+		{"reload", strings.Replace(ini, "1000", "2000", 1)},
+		{"upgrade", ini},
+		{"reload", "[cohort]\n"},
+	} {
+		awaitAllLordships(lord)
+		c.WaitHealthy()
+		lord.StartAdmin("cron run backup")
+		awaitFile(c, "state", "started")
+
+		before, _ := c.Nodes[0].Status()
+		for _, p := range c.Nodes {
+			harness.WriteFile(t, p.Config, step.ini)
+		}
+		rollout := c.Nodes[0].StartAdmin(step.command + " --all --settle 0")
+		harness.WaitUntil(t, "the rollout waits or ends", func() bool { return rollout.ErrOut.String() != "" || rollout.Exited() })
+		if s, err := c.Nodes[0].Status(); err != nil || !reflect.DeepEqual(s.Upgrade, before.Upgrade) {
+			t.Errorf("%s: n1 has the reload %+v (%v) during the wait, want %+v", step.command, s.Upgrade, err, before.Upgrade)
+		}
+
+		harness.WriteFile(t, filepath.Join(c.Dir, "finish"), "")
+		rollout.Expect(0, "waiting for cron job backup of legion web")
+		awaitFile(c, "state", "finished")
 	}
 }
 

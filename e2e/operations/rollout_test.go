@@ -4,6 +4,7 @@ package operations
 
 import (
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -111,6 +112,44 @@ func TestRolloutOfDeadUpstreamStopsAtOneNode(t *testing.T) {
 	reload(1, good+"route = ^/port/([0-9]+) http:127.0.0.1:$1\n", 0, "^n3  reloaded")
 	reload(0, bad, 0, "^n3  reloaded", "--force")
 	reload(0, bad, 0, "^n3  reloaded") // the address is no longer new
+}
+
+// Only n3 gets the change, so after the first rollout it is new to no node.
+func TestRepeatedRolloutChecksAgainWhatFailed(t *testing.T) {
+	t.Parallel()
+	c := harness.StartWithOwnFiles(t, plainGateway, nil)
+	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+	rollOut := func(p *harness.Node, command string, code int, text string) {
+		t.Helper()
+		if out, got := c.Cohort(command, "--all", "--settle", "2s", "--data", p.Data); got != code || !strings.Contains(out, text) {
+			t.Fatalf("%s on %s: exit code %d, want %d and %q:\n%s", command, p.Name, got, code, text, out)
+		}
+	}
+
+	socket := filepath.Join(c.Dir, "upstream.sock")
+	harness.WriteFile(t, n3.Config, plainGateway+"http-to = "+socket+"\n")
+	rollOut(n1, "reload", 1, "accepts no connection from n3")
+	rollOut(n2, "upgrade", 1, "accepts no connection from n3")
+
+	n3.Stop()
+	n3.Start()
+	c.WaitHealthy()
+	rollOut(n3, "reload", 1, "its changes were checked again")
+
+	upstream, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	rollOut(n1, "reload", 0, "n3  reloaded")
+	upstream.Close()
+	rollOut(n1, "reload", 0, "n3  reloaded") // the address has been confirmed
+
+	harness.WriteFile(t, n3.Config, plainGateway+"attach-daemon2 = name=worker,cmd=test -e fixed && exec sleep 1000\n")
+	for range 2 {
+		rollOut(n1, "reload", 1, "daemon worker on n3 is not healthy")
+	}
+	harness.WriteFile(t, filepath.Join(c.Dir, "fixed"), "")
+	rollOut(n1, "reload", 0, "n3  reloaded")
 }
 
 func TestRolloutOfBrokenPythonApplicationStopsAtOneNode(t *testing.T) {

@@ -38,6 +38,7 @@ var stateSamples = map[string]string{
 	"metrics":          "node/testdata/state-metrics",
 	"mule_messages":    "node/testdata/state-mule-messages",
 	"notice_*":         "internal/host/testdata/state-notice",
+	"rollout":          "internal/rollout/testdata/state",
 	"touch_actions":    "node/testdata/state-touch",
 	"touch_commands":   "node/testdata/state-touch",
 	"uwsgi_legion/*":   "legion/uwsgilegion/testdata/state",

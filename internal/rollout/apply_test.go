@@ -13,6 +13,7 @@ import (
 // fakeMembers is a cluster of n1, n2 (the local node) and n3 (the lord). A reload takes 300 ms, and the lord renews its
 // lease every second.
 type fakeMembers struct {
+	fakeRecord
 	t        *testing.T
 	start    time.Time
 	faults   map[string]string // by node

@@ -89,6 +89,12 @@ func (c *tieredCluster) MemberStatus(_ context.Context, name string) (api.Status
 	return s, nil
 }
 
+func (c *tieredCluster) Unconfirmed(context.Context) (api.Unconfirmed, error) {
+	return api.Unconfirmed{}, nil
+}
+
+func (c *tieredCluster) SetUnconfirmed(context.Context, api.Unconfirmed) error { return nil }
+
 func (c *tieredCluster) reload(_ context.Context, name string, checkOnly bool) (api.UpgradeAccepted, error) {
 	n := c.nodes[name]
 	switch err := n.call(); {

@@ -3,6 +3,7 @@ package rollout
 import (
 	"testing"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/testenv"
@@ -11,6 +12,11 @@ import (
 func TestPeerRPCsMatchGolden(t *testing.T) {
 	testenv.GoldenRPC(t, announceMethod.Name, announceMethod.Call)
 	testenv.GoldenRPC(t, upstreamMethod.Name, upstreamMethod.Call)
+	testenv.GoldenRPC(t, unconfirmedMethod.Name, unconfirmedMethod.Call)
+}
+
+func TestHandoffStateMatchesGolden(t *testing.T) {
+	testenv.GoldenJSON(t, "state", testenv.JSONSample[api.Unconfirmed]())
 }
 
 func TestWorkloadDigestMatchesGolden(t *testing.T) {

@@ -37,6 +37,7 @@ type changedNode struct {
 	id      string
 	before  api.Status
 	changes api.Changes
+	earlier api.RolloutFailure // see rollout.earlierFailure
 
 	// restarted is set if the change is a restart of this daemon, and not a reload. The gate keeps it up to date.
 	restarted *api.Daemon
@@ -45,10 +46,12 @@ type changedNode struct {
 // fault is a reason why a node is not healthy.
 type fault struct {
 	text      string
+	node      string // the ID of the node that the gate has found it on; empty for an upstream
 	legion    string // empty if it concerns none
 	daemon    string // set if it is the state of a daemon
 	absent    string // the ID of the node whose stop or death would explain the fault; empty if none would
 	final     bool   // waiting is pointless
+	noRetreat bool   // moving the legion would not repair it
 	undecided bool   // a required check has no verdict yet
 	cause     error  // for errors.Is; it may be nil
 
@@ -98,9 +101,12 @@ func (g *settleGate) wait(ctx context.Context, client statusClient) error {
 			if err != nil {
 				return n.notResponding(err)
 			}
-			r, f := n.inspect(s, g.watched)
+			r, found := n.inspect(s, g.watched)
+			for _, f := range found {
+				f.node = n.id
+			}
 			runs = append(runs, r...)
-			faults = append(faults, f...)
+			faults = append(faults, found...)
 		}
 
 		if f := find(faults, func(f *fault) bool { return f.final }); f != nil {
@@ -139,7 +145,8 @@ func (g *settleGate) wait(ctx context.Context, client statusClient) error {
 				"--force or --settle 0 skips this check, for example for an upstream that runs only on the lord"
 			return &fault{text: text, absent: newest.id}
 		case len(faults) > 0 && time.Since(start) > timeout:
-			return &fault{text: fmt.Sprintf("after %v, %v", timeout, faults[0]), legion: faults[0].legion}
+			faults[0].text = fmt.Sprintf("after %v, %v", timeout, faults[0])
+			return faults[0]
 		case g.since.Sub(start) > 2*timeout: // the polls have missed every fault
 			return &fault{text: fmt.Sprintf("the changed daemons did not keep running for %v\n%s", g.settle, settleAdvice)}
 		}
@@ -155,8 +162,11 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 	if n.restarted != nil {
 		return n.inspectRestarted(s)
 	}
-	if s.Version != n.before.Version {
+	if s.Version != n.before.Version || n.earlier.NodeID != "" {
 		runs = append(runs, fmt.Sprint(s.Node, s.Version))
+	}
+	if f := remainingFault(s, n.earlier); f != nil {
+		faults = append(faults, f)
 	}
 
 	// The status omits a changed daemon between the exit of its old guardian and the start of the new one.
@@ -203,7 +213,7 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 
 		// stop adds a fault that moving the legion would not repair, so it causes no retreat.
 		stop := func(format string, args ...any) {
-			faults = append(faults, &fault{text: fmt.Sprintf(format, args...), final: true})
+			faults = append(faults, &fault{text: fmt.Sprintf(format, args...), legion: l.Name, final: true, noRetreat: true})
 		}
 
 		m := legionMember(l, s.Node)
@@ -237,7 +247,7 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 
 // notResponding returns the fault of a node whose status request has failed with err.
 func (n changedNode) notResponding(err error) *fault {
-	return &fault{text: fmt.Sprintf("node %s stopped responding: %v", n.before.Node, err), absent: n.id}
+	return &fault{text: fmt.Sprintf("node %s stopped responding: %v", n.before.Node, err), node: n.id, absent: n.id}
 }
 
 // inspectNode returns a fault if the node with the status s has not stayed up since the change, and otherwise nil.

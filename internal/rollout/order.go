@@ -102,7 +102,7 @@ func (r *rollout) moveNextToFront(ctx context.Context, remaining []NodeResult) {
 
 		s, _ := r.client.MemberStatus(ctx, n.ID) // apply reports a node that does not respond
 		ranks[n.ID] = rolloutRank(s, n.changes)
-		if r.failsGate(ctx, s) {
+		if r.failsGate(ctx, s) || remainingFault(s, r.earlierFailure(n)) != nil {
 			ranks[n.ID] = -1
 		}
 	}

@@ -16,10 +16,13 @@ import (
 func (r *rollout) retreat(ctx context.Context, failure error, old []NodeResult) string {
 	const goBack = "to go back, restore the previous files on every node and run `cohort reload --all`"
 	f, _ := errors.AsType[*fault](failure)
+
+	// If only an earlier rollout has changed the legion, the skipped nodes may have that change too.
+	movable := f != nil && !f.noRetreat && slices.Contains(r.changedLegions, f.legion)
 	switch {
-	case r.upgrade && (f == nil || f.legion == ""): // downgrades are not supported
+	case r.upgrade && !movable: // downgrades are not supported
 		return "the skipped nodes run their previous version; fix the cause, and run `cohort upgrade --all` again"
-	case f == nil || f.legion == "":
+	case !movable:
 		return goBack
 	}
 

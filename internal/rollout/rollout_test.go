@@ -14,6 +14,7 @@ import (
 // modelCluster is a cluster of n1 (the local node), n2 and n3. The lord of the legion web runs the daemon job, and every
 // node runs the application wsgi. The configuration of each names how it behaves; see modelDaemon.
 type modelCluster struct {
+	fakeRecord
 	files      modelConfig
 	nodes      map[string]*modelNode
 	lord       string

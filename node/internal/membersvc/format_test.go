@@ -9,7 +9,8 @@ import (
 func TestPeerRPCsMatchGolden(t *testing.T) {
 	testenv.GoldenRPC(t, statusMethod.Name+"-addresses", statusMethod.Call)
 	testenv.GoldenExtends(t, "rpc-members.status-addresses", "rpc-"+statusMethod.Name)
-	testenv.GoldenRPC(t, reloadMethod.Name+"-notices", reloadMethod.Call)
+	testenv.GoldenRPC(t, reloadMethod.Name+"-legions", reloadMethod.Call)
+	testenv.GoldenExtends(t, "rpc-members.reload-legions", "rpc-members.reload-notices")
 	testenv.GoldenExtends(t, "rpc-members.reload-notices", "rpc-"+reloadMethod.Name)
 	testenv.GoldenRPC(t, drainMethod.Name, drainMethod.Call)
 }
