@@ -206,7 +206,8 @@ const (
 )
 
 // StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "". It waits
-// for the handover. The new lord stays until it fails, or until the next StepDown or ClearLegion.
+// until the lord hooks of that node have succeeded. The new lord stays until it fails, or until the next StepDown or
+// ClearLegion. If to is [LegionMember.Barred], StepDown ends its bar, and the legion need not have a lord.
 func (c *Client) StepDown(ctx context.Context, legion, to string) (StepDownResponse, error) {
 	path := "/v1/legions/" + url.PathEscape(legion) + "/step-down"
 	if to != "" {

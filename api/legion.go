@@ -3,6 +3,8 @@ package api
 // StepDownResponse names the legion that was handed over.
 type StepDownResponse struct {
 	Legion string `json:"legion"`
+	// HooksUnconfirmed means that the new lord runs an older version, which does not report the success of its lord hooks.
+	HooksUnconfirmed bool `json:"hooks_unconfirmed,omitempty"`
 }
 
 // LegionAction is an action of [Client.MaintainLegion].

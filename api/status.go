@@ -134,6 +134,7 @@ type LegionMember struct {
 	Preferred    bool `json:"preferred,omitempty"`     // a step-down chose it as lord
 	LastLord     bool `json:"last_lord,omitempty"`     // the legion has no lord, and its latest epoch was granted to this member
 	Stuck        bool `json:"stuck,omitempty"`         // its guardian does not start or a process does not end, so it is ineligible
+	Barred       bool `json:"barred,omitempty"`        // it had the role beside a lord with the role, so only a step-down to it can make it lord
 	External     bool `json:"external,omitempty"`      // a member of uWSGI's election that is not a node of this cluster
 
 	SuspendedFor time.Duration `json:"suspended_for_ns,omitempty"` // how long it stays ineligible after a failed lord hook

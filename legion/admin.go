@@ -3,7 +3,6 @@ package legion
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -33,23 +32,14 @@ type Admin struct {
 
 // Register adds the commands on legions and their status to h.
 func (a Admin) Register(h *host.Host) {
-	stopTime := func(r *host.Request) time.Duration { return a.LongestStop(r.Name()) }
 	h.AddRoutes([]host.Route{
 		{Pattern: "GET /v1/legions/{name}/lord", Scope: host.ScopeRead, Public: true, Handle: host.Serve(http.HandlerFunc(a.serveLord))},
-		{
-			Pattern:  "POST /v1/legions/{name}/step-down",
-			Scope:    host.ScopeAdmin,
-			Timeout:  api.HandoverTimeout,
-			StopTime: stopTime,
-			Handle: func(r *host.Request) (any, error) {
-				return api.StepDownResponse{Legion: r.Name()}, a.StepDown(r.Context(), r.Name(), r.Query("to"))
-			},
-		},
 		{Pattern: "POST /v1/legions/{name}/clear", Scope: host.ScopeAdmin, Handle: func(r *host.Request) (any, error) {
 			return api.ClearLegionResponse{Legion: r.Name()}, a.Clear(r.Context(), r.Name())
 		}},
 	})
 
+	a.registerStepDown(h)
 	a.registerMaintenance(h)
 	h.AddStatus(func(s *api.Status) {
 		s.Legions = []api.Legion{}
@@ -111,80 +101,6 @@ func (a Admin) operator(name string) (Operator, error) {
 		return o, api.Errorf(api.NotFound, "legion %q is not configured on this node and has never had a lord", name)
 	}
 	return o, nil
-}
-
-// StepDown moves a legion to the node with the name or ID to, or to the best other member if to is "".
-func (a Admin) StepDown(ctx context.Context, name, to string) error {
-	operator, err := a.operator(name)
-	if err != nil {
-		return err
-	}
-
-	id := ""
-	for _, m := range a.Host.LiveMembers() {
-		if to != "" && (m.Name == to || m.ID == to) {
-			id = m.ID
-		}
-	}
-
-	l := operator.Member
-	view := &View{}
-	if l != nil {
-		view = l.View()
-	}
-
-	switch external, externalIsLord := view.ExternalLord(); {
-	case externalIsLord:
-		return api.Errorf(api.Conflict, "the lord of %s is %s, which is not a node of this cluster; step down there, or stop it",
-			name, external.Name)
-	case a.Yields():
-		return api.Errorf(api.Conflict, "legion %s cannot move: %s", name, a.Blocked())
-	case to == "" && view.NeedsExternalSuccessor() && l.IsLord():
-		err = l.StepDownTemporarily(ctx)
-	case to != "" && id == "":
-		return api.Errorf(api.NotFound, "node %s is not a live member of the cluster", to)
-	default:
-		err = operator.StepDown(ctx, id)
-	}
-
-	switch other, moved := errors.AsType[*OtherLordError](err); {
-	case moved:
-		return api.Errorf(api.Conflict, "the lord of %s stepped down, but %s did not take over; %s is lord now",
-			name, cmp.Or(to, "another member"), a.Host.Name(other.Lord))
-	case errors.Is(err, ErrBlocked), errors.Is(err, ErrNoLord) && a.State(name).Blocked():
-		return api.Errorf(api.Conflict, "legion %s has no lord: on %s, %v", name, a.Host.Name(a.State(name).Holder), ErrBlocked)
-	case errors.Is(err, ErrNoLord), errors.Is(err, ErrNotLord):
-		return api.Errorf(api.Conflict, "legion %s has no lord, or its lord is already changing", name)
-	case errors.Is(err, ErrNoSuccessor) && to != "":
-		return api.Errorf(api.Conflict, "%s cannot become lord of %s: %s; run `cohort legion` to list the members",
-			to, name, refusalReason(l, id))
-	case errors.Is(err, ErrNoSuccessor):
-		return api.Errorf(api.Conflict, "no other member can become lord of %s; run `cohort legion` to list the members", name)
-	}
-	return host.QuorumError(err)
-}
-
-// refusalReason returns why a step-down to the node id was refused. l is nil if this node is not in the legion.
-func refusalReason(l *Legion, id string) string {
-	if l != nil {
-		switch m, ok := l.View().Member(id); {
-		case !ok:
-			return "it is not a member"
-		case m.Arbiter():
-			return "it is an arbiter"
-		case m.Draining:
-			return "it is drained"
-		case m.Unfit():
-			return m.Health.Reason
-		case m.Health.CheckFailing:
-			return "its legion-check is failing"
-		case m.HeldDown:
-			return "it is held down"
-		case m.Suspended:
-			return "its lord hook failed recently"
-		}
-	}
-	return "it is not an eligible and healthy member"
 }
 
 // Clear deletes a legion's hold-downs, its suspensions and the result of its last step-down.
@@ -252,6 +168,7 @@ func (a Admin) Status(l *Legion) api.Legion {
 			CheckFailing:  m.Health.CheckFailing,
 			RequiredCheck: verdictNames[m.Health.Required],
 			RoleCheck:     roleName(m.Health),
+			Barred:        m.Barred,
 			Stuck:         m.Stuck,
 			AwaitsMove:    awaitsMove,
 			HeldDown:      m.HeldDown,
@@ -326,6 +243,9 @@ func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string)
 		}
 	case awaitsCheck && awaited.Health.Role != Passed && !awaited.AwaitsMove:
 		reason = fmt.Sprintf("no available member has the role: on %s, %s", a.Host.Name(awaited.ID), awaited.Health.Reason)
+	case awaitsCheck && awaited.Barred:
+		reason = fmt.Sprintf("%s has the role, but is barred; if its data is current, run `cohort step-down %s --to %[1]s`",
+			a.Host.Name(awaited.ID), l.Name())
 	case awaitsCheck:
 		reason = fmt.Sprintf("no member is eligible: on %s, %s", a.Host.Name(awaited.ID), awaited.Health.Reason)
 	case v.Best == "":

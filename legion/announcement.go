@@ -27,6 +27,7 @@ const (
 	flagStuck                                      // see Member.Stuck
 	flagAwaitsMove                                 // see Member.AwaitsMove; sent with flagStuck, which earlier versions obey
 	flagChecksMoves                                // see Member.ChecksMoves
+	flagBarred                                     // see Member.Barred; also sent with flagStuck
 )
 
 // flagsOf returns the flags that announce the state of m.
@@ -47,9 +48,10 @@ func flagsOf(m Member) (flags announcementFlags) {
 	set(flagCheckOnly, m.CheckOnly)
 	set(flagFallback, m.Fallback)
 	set(flagFinishesJobs, m.FinishesJobs)
-	set(flagStuck, m.Stuck || m.AwaitsMove)
+	set(flagStuck, m.Stuck || m.AwaitsMove || m.Barred)
 	set(flagAwaitsMove, m.AwaitsMove)
 	set(flagChecksMoves, m.ChecksMoves)
+	set(flagBarred, m.Barred)
 	return flags
 }
 

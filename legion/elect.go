@@ -37,7 +37,7 @@ type exclusions struct {
 // its last announcement is at most three announce intervals old. It must not be an arbiter (a member with valor 0,
 // which only votes), draining, suspended, or otherwise excluded. Nor may it be unfit: a member that is not lord is
 // unfit while a health check that the configuration requires has not passed, while it is stuck, as on a hung file
-// system, or while another node still has one of its daemons in another legion.
+// system, while it is barred (bar.go), or while another node still has one of its daemons in another legion.
 func (e exclusions) eligible(m Member) bool {
 	if !m.live() || m.Valor <= 0 || m.Draining || m.Suspended || m.Unfit() || e.suspended[m.ID] || e.missed[m.ID] {
 		return false

@@ -18,6 +18,12 @@ func TestPeerRPCsMatchGolden(t *testing.T) {
 	testenv.GoldenRPC(t, hasGateMethod.Name, hasGateMethod.Call)
 	testenv.GoldenRPC(t, scrollMethod.Name, scrollMethod.Call)
 	testenv.GoldenRPC(t, keysMethod.Name, keysMethod.Call)
+	testenv.GoldenRPC(t, waiveBarMethod.Name, waiveBarMethod.Call)
+	testenv.GoldenRPC(t, lordHooksMethod.Name, lordHooksMethod.Call)
+}
+
+func TestBarFileNameMatchesGolden(t *testing.T) {
+	testenv.GoldenText(t, "bar-file", barFileName("web"))
 }
 
 func TestAnnouncementMatchesGolden(t *testing.T) {

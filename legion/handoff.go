@@ -33,6 +33,7 @@ type Handoff struct {
 	Unlord        lord.UnlordResult      `json:"unlord,omitzero"`         // may not be committed yet
 	Losses        map[string]Losses      `json:"losses,omitempty"`        // by node ID
 	DrainWait     DrainWait              `json:"drain_wait,omitzero"`
+	Bar           *Bar                   `json:"bar,omitempty"`
 }
 
 // TimedHoldDown identifies a hold-down of this node and the time from which it counts.
@@ -99,6 +100,7 @@ func (l *Legion) saveHandoff() {
 	out.SteppedDown = l.steppedDown
 	out.SteppedDownAt = l.steppedDownAt
 	out.DrainWait = l.drainWait
+	out.Bar = new(r.bar)
 	out.Joined = r.joined
 	if k := r.standing; k.timed.Active {
 		out.HoldDown = &TimedHoldDown{Count: k.timed.Count, Epoch: k.timed.Epoch, Since: k.since}
@@ -137,6 +139,7 @@ func (l *Legion) resume(from *Handoff) {
 	r := &l.run
 	r.joined = from.Joined
 	r.standing.unlord = from.Unlord
+	l.resumeBar(from.Bar)
 	if h := from.HoldDown; h != nil {
 		r.standing.timed = lord.HoldDown{Count: h.Count, Epoch: h.Epoch, Active: true}
 		r.standing.since = h.Since

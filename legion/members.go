@@ -38,6 +38,7 @@ type Member struct {
 	Stuck        bool // a guardian does not start, or a process does not end; Health.Reason says which
 	AwaitsMove   bool // a node still has one of its singletons in another legion; Health.Reason says which
 	ChecksMoves  bool // it does not know yet whether it awaits a move; see MoveCheck.Pending
+	Barred       bool // it had the role beside a lord with the role, so its data may be stale; see bar.go
 }
 
 // Arbiter reports whether the member has valor 0, which means that it votes but never becomes lord.
@@ -203,6 +204,7 @@ func (a *latestAnnouncement) peerMember(p host.Member) Member {
 
 func (a announcement) toMember(id string, incarnation uint64) Member {
 	awaitsMove := a.flags&flagAwaitsMove != 0
+	barred := a.flags&flagBarred != 0
 	return Member{
 		ID: id, Incarnation: incarnation, Valor: int64(a.valor),
 		Draining: a.flags&flagDraining != 0, Suspended: a.flags&flagSuspended != 0,
@@ -210,9 +212,9 @@ func (a announcement) toMember(id string, incarnation uint64) Member {
 		HeldDown:    a.flags&flagHeldDown != 0, WasHeldDown: a.flags&flagWasHeldDown != 0, Preferred: a.flags&flagPreferred != 0,
 		CheckOnly: a.flags&flagCheckOnly != 0, Fallback: a.flags&flagFallback != 0, FinishesJobs: a.flags&flagFinishesJobs != 0,
 		Lord: a.flags&flagLord != 0, Health: a.health, GateClosed: a.gateClosed,
-		Stuck: a.flags&flagStuck != 0 && !awaitsMove, AwaitsMove: awaitsMove, ChecksMoves: a.flags&flagChecksMoves != 0,
-		StopTimes: a.stopTimes,
-		Vote:      a.vote.String(), Epoch: a.epoch, ViewHash: be64(a.viewHash), Scroll: string(a.scroll),
+		Stuck: a.flags&flagStuck != 0 && !awaitsMove && !barred, AwaitsMove: awaitsMove, ChecksMoves: a.flags&flagChecksMoves != 0,
+		StopTimes: a.stopTimes, Barred: barred,
+		Vote: a.vote.String(), Epoch: a.epoch, ViewHash: be64(a.viewHash), Scroll: string(a.scroll),
 	}
 }
 

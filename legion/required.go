@@ -25,14 +25,14 @@ const (
 	detailRoleCheck     = "the role check no longer passes"
 )
 
-// Unfit reports whether the member is ineligible because of a required check or a role check, or because it is stuck or
-// awaits a move. A lord remains a candidate until it steps down. It would otherwise lose the votes that it needs while a check
-// is undecided or the legion is paused.
+// Unfit reports whether the member is ineligible because of a required check or a role check, or because it is stuck, is
+// barred or awaits a move. A lord remains a candidate until it steps down. It would otherwise lose the votes that it needs while
+// a check is undecided or the legion is paused.
 //
 // The member enforces its own verdict, because the announcements that the granter sees can be stale or lost. Checks are not
 // required by default, because one broken check would then stop the service everywhere.
 func (m Member) Unfit() bool {
-	return (m.Health.verdict() != Passed || m.Stuck || m.AwaitsMove) && !m.Lord
+	return (m.Health.verdict() != Passed || m.Stuck || m.AwaitsMove || m.Barred) && !m.Lord
 }
 
 // enforceRequiredChecks gives up an offer or a lease that this node's required checks do not allow. The granter cannot
@@ -72,7 +72,7 @@ func (h Health) stepDownDetail() string {
 
 // AwaitedMember returns a member that could be elected if it were not unfit. ok is false if there is none, or if
 // another member is eligible. It prefers a member whose role check passes, and then the last lord, whose failure
-// explains more than that of a replica.
+// explains more than that of a replica or a barred member.
 func (v *View) AwaitedMember() (awaited Member, ok bool) {
 	if v.Best != "" {
 		return Member{}, false
@@ -80,7 +80,7 @@ func (v *View) AwaitedMember() (awaited Member, ok bool) {
 
 	for _, m := range v.Members {
 		waits := m.Unfit() && m.live() && !m.Arbiter() && !m.Draining
-		winsTie := m.Health.Role == awaited.Health.Role && m.ID == v.lastHolder
+		winsTie := m.Health.Role == awaited.Health.Role && (m.ID == v.lastHolder || awaited.Barred)
 		if waits && (!ok || m.Health.Role < awaited.Health.Role || winsTie) {
 			awaited = m
 			ok = true

@@ -34,6 +34,7 @@ type View struct {
 	lastHolder             string                   // ID of the node of the latest grant
 	successor              string                   // best candidate other than this node
 	wouldFailOver          bool
+	hasBar                 bool // this node is barred, even if a step-down has waived that
 	preemptionPostponed    bool // Best would replace Lord, but a cron job is running
 	needsExternalSuccessor bool
 	lease                  *lease.Snapshot
@@ -93,6 +94,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 	self, _ := v.Member(l.deps.ID)
 	mayFailOver := !l.cfg.NoFailover && !self.Health.HasRoleCheck
 	v.wouldFailOver = mayFailOver && s.Holder == l.deps.ID && (hasSuccessor || v.Gate.hasFitCandidate())
+	v.hasBar = l.run.bar.Barred
 	v.preemptionPostponed = g.postponesPreemption(now, s)
 	old := l.view.Swap(v)
 	l.reportLord(s, v)

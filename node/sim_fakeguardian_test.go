@@ -3,6 +3,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -125,6 +126,25 @@ type lingeringWorkload struct {
 
 func (w lingeringWorkload) Down() <-chan struct{} { return w.down }
 
+// simHook is the behavior of a machine's lord hook.
+type simHook struct {
+	takes time.Duration
+	fails bool
+}
+
+// AwaitLordHooks implements legion.HookWaiter. It does not wait, because the caller polls.
+func (s *fakeStarter) AwaitLordHooks(_ context.Context, legion string) bool {
+	succeeded := func(d *fakeGuardian) bool {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		return d.c.Legion == legion && d.termed.IsZero() && !d.hook.fails && s.b.w.now()-d.started >= d.hook.takes
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.guardians, succeeded)
+}
+
 // sigtermDelay is how long a simulated daemon takes to exit after SIGTERM.
 const sigtermDelay = 50 * time.Millisecond
 
@@ -134,16 +154,18 @@ type fakeGuardian struct {
 	g       *fakeStarter
 	c       lease.WorkloadSpec
 	started time.Duration
+	hook    simHook
 
-	mu      sync.Mutex
-	since   clock.Reading
-	orphan  bool
-	final   bool // termination can no longer be cancelled
-	killed  bool
-	expired bool      // the soft deadline began the termination
-	termed  time.Time // when SIGTERM was sent
-	killAt  time.Time
-	release func() // delivers the release ticket after the daemons exit; may be nil
+	mu         sync.Mutex
+	since      clock.Reading
+	orphan     bool
+	final      bool // termination can no longer be cancelled
+	killed     bool
+	hookFailed bool
+	expired    bool      // the soft deadline began the termination
+	termed     time.Time // when SIGTERM was sent
+	killAt     time.Time
+	release    func() // delivers the release ticket after the daemons exit; may be nil
 
 	ended, down, gone chan struct{}
 	endOnce, downOnce sync.Once
@@ -173,6 +195,7 @@ func (s *fakeStarter) Start(c lease.WorkloadSpec) (lease.Workload, error) {
 		return nil, errDead
 	}
 	d := &fakeGuardian{g: s, c: c, since: c.Since, ended: make(chan struct{}), down: make(chan struct{}), gone: make(chan struct{})}
+	d.hook = *cmp.Or(s.b.lordHook.Load(), &simHook{})
 	s.guardians = append(s.guardians, d)
 	s.wantVolume(c.Legion)
 	s.b.w.workloads.begin(d)
@@ -240,6 +263,11 @@ func (g *fakeGuardian) step() (gone bool) {
 		g.finish(n.Soft - n.Kill)
 	}
 
+	if g.hook.fails && !g.final && g.g.b.w.now()-g.started >= g.hook.takes {
+		g.hookFailed = true
+		g.finish(n.Grace)
+	}
+
 	now := time.Now()
 	switch {
 	case g.killed, left <= n.Kill:
@@ -293,6 +321,9 @@ func (g *fakeGuardian) Down() <-chan struct{}  { return g.down }
 func (g *fakeGuardian) Outcome() lease.WorkloadOutcome {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if g.hookFailed {
+		return lease.WorkloadOutcome{Undone: true, HookFailed: true, FailedHook: 1, Failure: "exit status 32"}
+	}
 	return lease.WorkloadOutcome{Undone: true, Expired: g.expired}
 }
 

@@ -47,7 +47,8 @@ type simMachine struct {
 	pausable    *pausableClock
 	keys        *cluster.Keys // nil for testKeys
 	disk        simDisk
-	volume      *simVolume // nil: health checks are real
+	volume      *simVolume              // nil: health checks are real
+	lordHook    atomic.Pointer[simHook] // nil: it succeeds at once
 
 	embedding Embedding
 	memory    ProcessMemory // if it has a Heap, the node enforces the bound on memory

@@ -67,6 +67,7 @@ func TestDrainWarnsIfNoOtherMemberCanBeLord(t *testing.T) {
 		"the others are down":    {[]api.LegionMember{self, {Node: "n4"}}, true},
 		"an arbiter and a drain": {[]api.LegionMember{self, {Node: "n2", Arbiter: true}, {Node: "n3", Draining: true}}, true},
 		"another candidate":      {[]api.LegionMember{self, {Node: "n2", Arbiter: true}, {Node: "n3"}}, false},
+		"a barred candidate":     {[]api.LegionMember{self, {Node: "n2", Barred: true}}, true},
 		"a uWSGI candidate":      {[]api.LegionMember{self, {Node: "n1", External: true}}, false},
 		"the node is an arbiter": {[]api.LegionMember{{Node: "n1", Arbiter: true}}, false},
 	} {

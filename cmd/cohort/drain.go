@@ -116,9 +116,9 @@ func drainWarnings(s api.Status) (warnings []string) {
 	for _, l := range s.Legions {
 		var eligible, replaceable bool
 		for _, m := range l.Members {
-			fit := !m.Stuck && m.AwaitsMove == "" && m.RequiredCheck == "" && (m.RoleCheck == "" || m.RoleCheck == api.CheckPassed)
+			fit := !m.Stuck && !m.Barred && m.AwaitsMove == "" && m.RequiredCheck == "" && (m.RoleCheck == "" || m.RoleCheck == api.CheckPassed)
 			if m.Node == s.Node && !m.External {
-				eligible = !m.Arbiter && m.RoleCheck != api.CheckFailed
+				eligible = !m.Arbiter && !m.Barred && m.RoleCheck != api.CheckFailed
 			} else if !m.Arbiter && !m.Draining && fit && (m.External || isUp(m.Node)) {
 				replaceable = true
 			}

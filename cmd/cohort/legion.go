@@ -81,8 +81,12 @@ func (c *cli) stepDownCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "step-down LEGION", Short: "Hand a legion over to another node", Args: exactArgs(1),
 		Long: `Hands a legion over to the next best member, or to the node given with --to. The
-command works on any node. The new lord stays, whatever its valor, until it
-fails or is drained, or until the next step-down or "cohort legion clear".`,
+command works on any node, and succeeds once the new lord's lord hooks have. The
+new lord stays, whatever its valor, until it fails or is drained, or until the
+next step-down or "cohort legion clear".
+
+--to also ends the bar of a member that had the role beside the lord, even if
+the legion has no lord. Make sure first that this member's data is current.`,
 		ValidArgsFunction: c.completeFromStatus(legionNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
@@ -104,6 +108,10 @@ fails or is drained, or until the next step-down or "cohort legion clear".`,
 			response, err := node.StepDown(cmd.Context(), args[0], to)
 			if err != nil {
 				return err
+			}
+
+			if response.HooksUnconfirmed {
+				fmt.Fprintln(cmd.ErrOrStderr(), "warning: the new lord runs an older version, and its lord hooks may still be running; see `cohort legion`")
 			}
 
 			return c.show(cmd, response, func(w io.Writer) {

@@ -301,9 +301,9 @@ func TestLegionOutputExplainsWhyMembersDoNotTakeOver(t *testing.T) {
 	var out strings.Builder
 	printLegions(&out, api.Status{Legions: []api.Legion{{
 		Postponed: "a job runs",
-		Members:   []api.LegionMember{{Node: "n2", CheckFailing: true, RequiredCheck: api.CheckFailed}, {Node: "n3", RoleCheck: api.CheckFailed}},
+		Members:   []api.LegionMember{{Node: "n2", CheckFailing: true, RequiredCheck: api.CheckFailed}, {Node: "n3", RoleCheck: api.CheckFailed}, {Node: "n4", Barred: true}},
 	}}})
-	for _, want := range []string{"notice: a job runs\n", "\trequired check failed\n", "\tlacks the role\n"} {
+	for _, want := range []string{"notice: a job runs\n", "\trequired check failed\n", "\tlacks the role\n", "\tbarred\n"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the output lacks %q:\n%s", want, &out)
 		}

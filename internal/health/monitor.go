@@ -543,8 +543,17 @@ type RoleReport struct {
 	Configured  bool
 	Verdict     legion.Verdict
 	PassedSince time.Time // valid only if Verdict is legion.Passed
+	ProbeFailed bool      // the latest probe of one of the checks failed, whatever the verdict
 
 	reason string // why it is not
+}
+
+// Probes returns r as a legion needs it for its bar.
+func (r RoleReport) Probes() legion.RoleProbes {
+	if r.Configured && r.Verdict == legion.Passed {
+		return legion.RoleProbes{PassedFor: time.Since(r.PassedSince), Changing: r.ProbeFailed}
+	}
+	return legion.RoleProbes{Changing: r.Verdict == legion.Failed && !r.ProbeFailed}
 }
 
 // role returns the state of the role checks of the named legion. m.mu must be held.
@@ -555,6 +564,7 @@ func (m *Monitor) role(name string) (out RoleReport) {
 		}
 
 		out.Configured = true
+		out.ProbeFailed = out.ProbeFailed || mc.tracker.Error != ""
 		if mc.verdict() > out.Verdict {
 			out.Verdict = mc.verdict()
 			out.reason = mc.describeRequired()

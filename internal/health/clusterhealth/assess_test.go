@@ -231,7 +231,7 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 			Followers: []Follower{{ID: "id2", Lag: 4, LastContact: 5, Stalled: 6, Behind: 16, NeverCurrent: true}},
 		}},
 		Legions: []Legion{{
-			CanBeLord: true, HasRoleCheck: true, RolePassedFor: 18, Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Blocked: true, Suspended: true, Ended: true,
+			CanBeLord: true, HasRoleCheck: true, RolePassedFor: 18, Barred: true, Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Blocked: true, Suspended: true, Ended: true,
 			Unhealthy: "unhealthy", Notice: "notice", AwaitsCheck: true, Addresses: []string{"192.0.2.100/24"},
 			Members:     []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, WasHeldDown: true, CheckError: "error"}},
 			Maintenance: lord.Maintenance{Stopped: true, Paused: true, Seq: 10},

@@ -10,6 +10,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/legion"
 )
 
 // legionView is a legion as one member reports it.
@@ -220,36 +221,47 @@ func (a *assessment) checkLegion(name string) (out api.LegionHealth, tolerance i
 	return out, out.FailureTolerance
 }
 
-// roleConflictAfter is how long two members may pass a role check, as they can during a switchover.
-const roleConflictAfter = 30 * time.Second
-
-// checkRoles reports a legion whose role check passes on several members that are or could become lord. Each member times
-// its own check, so a reload or restart of another node does not hide the problem.
+// checkRoles reports a legion that has a barred candidate, or whose role check passes on several members that are or could
+// become lord. The latter are not barred if there is no lord, or if they run an earlier version. Each member times its own
+// check, so a reload or restart of another node does not hide the problem.
 func (a *assessment) checkRoles(name, lordID string) {
-	var names []string
-	var other observed // a member that is not lord
+	var names []string   // of the members with the role
+	var other legionView // a member that is not lord, and if possible one that is barred
 	for _, v := range a.views(name, silentAfter) {
 		isLord := v.from.ID == lordID
 		isCandidate := v.CanBeLord && !v.from.Draining
-		if v.RolePassedFor < roleConflictAfter || (!isLord && !isCandidate) {
+		if (!v.Barred && v.RolePassedFor < legion.RoleConflictAfter) || (!isLord && !isCandidate) {
 			continue
 		}
 
 		if isLord {
 			names = append(names, v.from.Name+" (lord)")
-		} else {
+			continue
+		}
+		if v.RolePassedFor > 0 {
 			names = append(names, v.from.Name)
-			other = v.from
+		}
+		if v.Barred || !other.Barred {
+			other = v
 		}
 	}
 
-	if len(names) > 1 {
-		a.add(other, host.Problem{
-			Kind: RoleConflict, Subject: name,
-			Cause:  fmt.Sprintf("the role check of legion %s passes on more than one member: %s", name, strings.Join(names, ", ")),
-			Remedy: "demote the stale member, or run `cohort drain` on it, before the lord stops; it may otherwise become lord",
-		})
+	p := host.Problem{Kind: RoleConflict, Subject: name}
+	switch {
+	case len(names) > 1:
+		p.Cause = fmt.Sprintf("the role check of legion %s passes on more than one member: %s", name, strings.Join(names, ", "))
+	case other.Barred:
+		p.Cause = fmt.Sprintf("%s had the role of legion %s beside a lord with the role", other.from.Name, name)
+	default:
+		return
 	}
+
+	p.Remedy = "demote the stale member, or run `cohort drain` on it, before the lord stops; it may otherwise become lord"
+	if other.Barred {
+		p.Remedy = fmt.Sprintf("%s is barred from becoming lord until it has lacked the role for %.0f s, so demote it; "+
+			"if its data is current, run `cohort step-down %s --to %[1]s` instead", other.from.Name, legion.RoleConflictAfter.Seconds(), name)
+	}
+	a.add(other.from, p)
 }
 
 // compareNames orders the names of nodes as a.nodes is ordered, with the voters first.

@@ -86,7 +86,8 @@ type Legion struct {
 	Addresses    []string       `json:"addresses,omitempty"`    // the floating addresses in this member's configuration
 
 	HasRoleCheck  bool          `json:"has_role_check,omitempty"`     // the reporting node has a legion-check with role=yes
-	RolePassedFor time.Duration `json:"role_passed_for_ns,omitempty"` // how long that check has passed; 0 if it does not
+	RolePassedFor time.Duration `json:"role_passed_for_ns,omitempty"` // how long that check has passed; 0 if it does not, or while a bar is awaited
+	Barred        bool          `json:"barred,omitempty"`             // the reporting node is barred; see legion.Member
 
 	Maintenance lord.Maintenance `json:"maintenance,omitzero"`
 }
