@@ -223,7 +223,7 @@ func TestAssessFindsNoProblemInStoppedLegion(t *testing.T) {
 }
 
 func TestReportFormatMatchesGolden(t *testing.T) {
-	testenv.GoldenJSON(t, "report-addresses", Report{
+	testenv.GoldenJSON(t, "report-barred", Report{
 		Version: "v1.0.0", Sent: Timestamp{Wall: 12, Boot: 13, Calendar: 14}, StarvedDelay: 11, Reaches: []string{"id2"}, Departing: true,
 		ServingFor: 17,
 		Groups: []Group{{
@@ -239,6 +239,7 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Fault: DaemonCrashLoop, Failure: "failure", NotIsolated: "reason"}},
 		Problems: []host.Problem{{Kind: DiskSlow, Node: "n1", Subject: "subject", Cause: "cause", Remedy: "remedy"}},
 	})
+	testenv.GoldenExtends(t, "report-barred", "report-addresses")
 	testenv.GoldenExtends(t, "report-addresses", "report")
 }
 

@@ -8,7 +8,8 @@ import (
 )
 
 func TestPeerRPCsMatchGolden(t *testing.T) {
-	testenv.GoldenRPC(t, summaryMethod.Name+"-timing", summaryMethod.Call)
+	testenv.GoldenRPC(t, summaryMethod.Name+"-renamed", summaryMethod.Call)
+	testenv.GoldenExtends(t, "rpc-config.summary-renamed", "rpc-config.summary-timing")
 	testenv.GoldenExtends(t, "rpc-config.summary-timing", "rpc-"+summaryMethod.Name)
 }
 

@@ -7,7 +7,8 @@ import (
 )
 
 func TestPeerRPCsMatchGolden(t *testing.T) {
-	testenv.GoldenRPC(t, statusMethod.Name+"-addresses", statusMethod.Call)
+	testenv.GoldenRPC(t, statusMethod.Name+"-barred", statusMethod.Call)
+	testenv.GoldenExtends(t, "rpc-members.status-barred", "rpc-members.status-addresses")
 	testenv.GoldenExtends(t, "rpc-members.status-addresses", "rpc-"+statusMethod.Name)
 	testenv.GoldenRPC(t, reloadMethod.Name+"-legions", reloadMethod.Call)
 	testenv.GoldenExtends(t, "rpc-members.reload-legions", "rpc-members.reload-notices")
