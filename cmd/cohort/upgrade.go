@@ -56,8 +56,8 @@ func (c *cli) reloadCommand() *cobra.Command {
 nothing is changed.
 
 A change of only rules, limits, upstreams, mounts to an address, static files,
-error pages, sni or acme interrupts nothing (method swap). The exceptions are
-the first acme name, and sni and acme on a node with a client CA.
+error pages, cron jobs, sni or acme interrupts nothing (method swap). The
+exceptions are the first acme name, and sni and acme on a node with a client CA.
 
 Any other reload is "cohort upgrade" with the running binary (method exec): new
 connections wait, and requests that outlast reload-mercy are aborted. Behind a

@@ -331,5 +331,8 @@ func (g *guardianProcess) reap() {
 		for _, job := range g.jobs {
 			job.onChildExit(g, pid, ws)
 		}
+		for _, stop := range append(g.programStops(), &g.leftovers) {
+			stop.onChildExit(pid, ws)
+		}
 	}
 }

@@ -164,7 +164,7 @@ func (r *daemonRunner) stepOrphans(g *guardianProcess, now clock.Reading) {
 	switch {
 	case len(left) == 0, now.Boot < r.until:
 	case now.Boot >= r.orphans.deadline:
-		g.sendLog(r.spec.Name, "ending the epoch, because the daemon has exited and left processes without tags: "+
+		g.sendLog(r.spec.Name, "ending the epoch, because the daemon has exited and left processes whose program is unknown: "+
 			strings.Join(proc.Names(left), ", "), true)
 
 		// The stop is graceful, also for the orphans; see stopLeftovers. The node keeps the first reason that it receives.
@@ -172,7 +172,7 @@ func (r *daemonRunner) stepOrphans(g *guardianProcess, now clock.Reading) {
 		g.beginShutdown(deadline.Stop, 0)
 	case !r.orphans.logged:
 		r.orphans.logged = true
-		g.sendLog(r.spec.Name, "delaying the restart until processes without tags have exited: "+
+		g.sendLog(r.spec.Name, "delaying the restart until processes whose program is unknown have exited: "+
 			strings.Join(proc.Names(left), ", "), false)
 	}
 }

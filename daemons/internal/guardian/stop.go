@@ -45,8 +45,8 @@ type gracefulStop struct {
 	group    int          // the process group of the first process
 	members  []int        // of that group at step 1; nil unless step 3 is pending
 
-	readers        map[int]postponedSignal // by PID
-	nextReaderPoll time.Duration           // on CLOCK_BOOTTIME
+	readers        map[int]*postponedSignal // by PID
+	nextReaderPoll time.Duration            // on CLOCK_BOOTTIME
 
 	begun    bool
 	polling  bool // the first process has exited, and no event announces the exit of the others
@@ -250,6 +250,7 @@ func (s *gracefulStop) step(g *guardianProcess, now clock.Reading, first firstPr
 	switch {
 	case len(processes) == 0 && !first.running:
 		s.finished = true
+		s.forgetReaders()
 	case overdue:
 		s.killed = true
 		g.kill(processes)

@@ -81,6 +81,7 @@ func startStopFixture(t *testing.T, command string) *stopFixture {
 
 	f := &stopFixture{t: t, g: &guardianProcess{clock: clock.System{}, self: os.Getpid()}, first: first}
 	f.g.owners.add("/0")
+	t.Cleanup(f.stop.forgetReaders)
 	f.awaitPID("master")
 	f.awaitPID("worker")
 	return f
@@ -295,10 +296,7 @@ func (f *stopFixture) killAndAwait(writers []int) {
 	}
 
 	reader := f.awaitPID("reader")
-	f.await("the exit of the writers", func() bool {
-		known := f.stop.readers[reader].writer
-		return proc.HasExited(known) && len(proc.PipeWriters(f.g.reapers(), []int{reader})) == 0
-	})
+	f.await("the exit of the writers", func() bool { return proc.PipeWriter(f.g.reapers(), reader, 0) == 0 })
 }
 
 func TestStopSignalsReaderAtOnceIfOnlyItWouldStopItsWriter(t *testing.T) {

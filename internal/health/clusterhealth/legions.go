@@ -138,7 +138,7 @@ func (a *assessment) checkLegion(name string) (out api.LegionHealth, tolerance i
 		a.add(v.from, host.Problem{
 			Kind: NoLord, Node: a.self.Name, Subject: name, Cause: fmt.Sprintf("legion %s has no lord: %s", name, v.Reason),
 			Remedy: "read the output of the checks in the log of the member that should have the role, and repair or undrain it; " +
-				"if it is lost, promote another, which cohort does not do",
+				"if it is lost, promote another, which cohort does not do, or step down to a barred member whose data is current",
 		})
 	case v.Lord == "" && v.AwaitsCheck:
 		a.add(v.from, host.Problem{
