@@ -32,8 +32,6 @@ const (
 	maxSilence = 30 * time.Second
 	// oldLordWatch is how long a new lord that lacks lordHooksMethod must stay lord.
 	oldLordWatch = 2 * time.Second
-	// successorWait is how long AwaitSuccessor waits for the election of a lord.
-	successorWait = 5 * time.Second
 )
 
 var lordHooksMethod = host.Method[lordHooksRequest, lordHooksReply]{Name: "legion.lord-hooks", Timeout: 2 * hookPoll}
@@ -165,43 +163,4 @@ func (a Admin) startError(s lord.State, failure string) error {
 func (a Admin) hooksPendingError(s lord.State) error {
 	return api.Errorf(api.Failed, "%s is lord of %s, but its lord hooks are not known to have succeeded yet; see `cohort legion`",
 		a.Host.Name(s.Holder), s.Legion)
-}
-
-// AwaitSuccessor waits for the lord hooks of the next lord, after this node has given up the legion l. If they fail, it
-// waits for another member. It returns the last failure once a member has failed twice or none follows, and nil if no lord
-// is elected at all.
-func (a Admin) AwaitSuccessor(ctx context.Context, l *Legion) (failure error) {
-	tried := map[string]bool{}
-	var triedEpoch uint64
-	for vacantSince := time.Now(); time.Since(vacantSince) < successorWait && ctx.Err() == nil; {
-		changed := l.Changed()
-		s := a.State(l.Name())
-		v := l.View()
-		_, externalIsLord := v.ExternalLord()
-
-		tookOver := s.Phase == lord.Held || (s.Phase == lord.Vacant && s.Reason == lord.Failed)
-		switch {
-		case externalIsLord:
-			return nil
-		case s.Maintenance.Stopped:
-			return failure
-		case tookOver && s.Holder != v.Self && s.Epoch != triedEpoch:
-			_, failure = a.awaitLordHooks(ctx, s)
-			if failure == nil || tried[s.Holder] {
-				return failure
-			}
-
-			tried[s.Holder] = true
-			triedEpoch = s.Epoch
-			vacantSince = time.Now()
-		case v.successor == "" && failure == nil:
-			return nil
-		}
-
-		select {
-		case <-changed:
-		case <-time.After(reconcileInterval):
-		}
-	}
-	return failure
 }

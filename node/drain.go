@@ -127,25 +127,11 @@ func (n *Node) checkAndDrain(ctx context.Context, on bool, o api.DrainOptions) (
 		wait = 0
 	}
 
-	held := slices.DeleteFunc(slices.Clone(n.legions), func(l *legion.Legion) bool { return !l.IsLord() })
 	err := n.drain(ctx, on, wait)
 	if on {
 		result.Stopped, result.Holds = n.lockService.DrainResult()
 	}
-	if on && err == nil {
-		err = n.awaitSuccessors(ctx, held)
-	}
 	return result, err
-}
-
-// awaitSuccessors waits until the lord hooks have succeeded on the new lords of the legions that this node has handed over.
-func (n *Node) awaitSuccessors(ctx context.Context, legions []*legion.Legion) error {
-	for _, l := range legions {
-		if err := n.legionAdmin().AwaitSuccessor(ctx, l); err != nil {
-			return api.Errorf(api.Failed, "the node is drained until `cohort drain --off`; %v", err)
-		}
-	}
-	return nil
 }
 
 // Drain turns draining on or off. Turning it on hands over every lordship and lock, and then the leadership of both

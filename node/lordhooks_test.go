@@ -66,28 +66,3 @@ func TestStepDownFailsIfSuccessorIsLostDuringLordHook(t *testing.T) {
 		wantAPIError(w.t, <-result, api.Failed, "n2 became lord of blue, but stopped before its lord hooks")
 	})
 }
-
-func TestDrainFailsIfLordHooksFailOnAllSuccessors(t *testing.T) {
-	for name, lastFails := range map[string]bool{"the second successor works": false, "none works": true} {
-		t.Run(name, func(t *testing.T) {
-			runSim(t, func(w *simCluster) {
-				all := w.start(3, withLordHook)
-				w.wantLord(30*time.Second, all[2])
-				w.awaitHealthy(1)
-				all[1].lordHook.Store(&simHook{fails: true})
-				all[0].lordHook.Store(&simHook{takes: time.Second, fails: lastFails})
-
-				_, err := all[2].running().checkAndDrain(w.t.Context(), true, api.DrainOptions{})
-				if lastFails {
-					wantAPIError(w.t, err, api.Failed, "lord hook 1 (mount) failed")
-					return
-				}
-
-				w.wantNoError(err)
-				if !all[0].isLord() {
-					w.t.Error("n1 is not lord after the drain")
-				}
-			})
-		})
-	}
-}

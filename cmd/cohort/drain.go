@@ -23,8 +23,8 @@ func (c *cli) drainCommand() *cobra.Command {
 		Use: "drain", Short: "Hand over all leadership and stay ineligible until --off", Args: exactArgs(0),
 		Long: `Hands over every legion that this node is lord of, and the leadership of both
 Raft groups. The node stays ineligible until "cohort drain --off", even if it
-restarts. The command returns when other nodes have taken over and their lord
-hooks have succeeded, so the node can then be stopped safely.
+restarts. The command returns when other nodes have taken over, so the node can
+then be stopped safely.
 
 A legion first waits for its running cron jobs. When those have ended, it starts
 no more, and waits for the jobs that have started meanwhile. Both waits together
