@@ -102,12 +102,27 @@ func (w *watchdog) forget(leader int) {
 func (w *watchdog) send(id int) error {
 	_, err := unix.Write(w.pipe, binary.NativeEndian.AppendUint32(nil, uint32(id)))
 	if err != nil {
-		_ = w.process.Kill() // it may have exited
-		_, _ = w.process.Wait()
-		unix.Close(w.pipe)
-		w.process = nil
+		w.stop()
 	}
 	return err
+}
+
+func (w *watchdog) stop() {
+	_ = w.process.Kill() // it may have exited
+	_, _ = w.process.Wait()
+	unix.Close(w.pipe)
+	w.process = nil
+}
+
+// StopWatchdog ends the watchdog process unless a script is running, so that a node that stops leaves no process. A later script
+// starts a new one.
+func StopWatchdog() {
+	w := &scriptWatchdog
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.process != nil && len(w.sessions) == 0 {
+		w.stop()
+	}
 }
 
 func (w *watchdog) start() error {
