@@ -6,7 +6,7 @@ func forgottenConnectionMutants() []mutant {
 	return []mutant{
 		{
 			"single faults: a silent connection is not replaced before the keepalive closes it",
-			one(file, "l.client.silence.silent(); silent {", "l.client.silence.silent(); silent && false {"),
+			one(file, "silent && !l.c.dialer.slow.contains(l.addr) {", "silent && false {"),
 			suite{pkg: "./node", run: "TestSingleFaultSparesHealthyNodes", flags: "-run=SingleFault/./forget"},
 		},
 		{

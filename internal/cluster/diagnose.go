@@ -50,7 +50,7 @@ type PeerFault struct {
 }
 
 // PeerFaults returns the current faults, sorted by address. A fault appears within about ten seconds, and disappears
-// within about four once it is fixed.
+// within about four once it is fixed. For a slow peer, either can take slowPeerTime longer.
 func (c *Cluster) PeerFaults() []PeerFault {
 	c.paths.mu.Lock()
 	defer c.paths.mu.Unlock()
@@ -223,6 +223,10 @@ func (c *Cluster) diagnose(target probeTarget) {
 	wg.Go(func() { ack, r.udp = c.probeUDP(target.Addr) })
 	r.id, r.tcpErr = c.probeTCP(target)
 	wg.Wait()
+	if errors.Is(r.tcpErr, errSlowPeer) {
+		return
+	}
+
 	r.inboundFailed = ack.cannotConnect
 	if r.udp {
 		r.id = ack.node
@@ -245,17 +249,25 @@ func (c *Cluster) diagnose(target probeTarget) {
 	p.record(kind)
 }
 
+// errSlowPeer means that a round of probes has no result, because the peer is too slow to answer in time.
+var errSlowPeer = errors.New("cluster: the peer is slow")
+
 // probeTCP sends a probe frame and returns the ID of the node that responded. It opens a new connection only if the
 // existing one or the last dial failed, so a healthy cluster performs no additional handshakes.
 func (c *Cluster) probeTCP(target probeTarget) (id string, err error) {
 	ctx, cancel := context.WithTimeout(c.ctx, diagnoseInterval)
 	defer cancel()
-	if target.Alive && !target.dialFailed {
+	slow := c.dialer.slow.contains(target.Addr)
+	if target.Alive && (slow || !target.dialFailed) {
 		ctx, cancel := context.WithTimeout(ctx, diagnoseCall)
 		defer cancel()
 		if _, err := c.Call(ctx, target.ID, kindProbe, nil); err == nil {
 			return target.ID, nil
 		}
+	}
+
+	if slow {
+		return "", errSlowPeer
 	}
 
 	conn, err := c.dialer.dial(ctx, target.Addr, kindFrames, "")

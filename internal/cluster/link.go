@@ -8,7 +8,8 @@ import (
 )
 
 const (
-	// dialTimeout limits one attempt to connect to a peer.
+	// dialTimeout limits one attempt to open a TCP connection to a peer. The handshake may take longer: a peer that has
+	// accepted the connection is only slow, and a new attempt would repeat the work of both sides.
 	dialTimeout = 2 * time.Second
 	// Backoff after a failed dial. Until the next attempt is due, calls fail immediately.
 	minDialBackoff, maxDialBackoff = 20 * time.Millisecond, 500 * time.Millisecond
@@ -114,7 +115,7 @@ func (l *peerLink) replaceIfSilent() {
 		return
 	}
 
-	if _, silent := l.client.silence.silent(); silent {
+	if _, silent := l.client.silence.silent(); silent && !l.c.dialer.slow.contains(l.addr) {
 		l.replaceAt = time.Now().Add(replaceInterval)
 		l.startDial()
 	}
@@ -125,7 +126,7 @@ func (l *peerLink) connected() bool { return l.client != nil && l.client.failure
 
 // startDial sets l.dial. It returns false if the node is shutting down. The caller holds l.mu.
 func (l *peerLink) startDial() bool {
-	ctx, cancel := context.WithTimeout(l.c.ctx, dialTimeout)
+	ctx, cancel := context.WithCancel(l.c.ctx)
 	a := &dialAttempt{done: make(chan struct{}), cancel: cancel, replaces: l.client}
 	addr := l.addr
 	if !l.c.spawn(func() { l.connect(ctx, a, addr) }) {
@@ -146,7 +147,7 @@ func (l *peerLink) lastError() error {
 // connect dials once and then serves the connection until it fails.
 func (l *peerLink) connect(ctx context.Context, a *dialAttempt, addr string) {
 	start := time.Now()
-	conn, err := l.c.dialer.dial(ctx, addr, kindFrames, l.id)
+	conn, err := l.c.dialer.dialWithin(ctx, dialTimeout, addr, kindFrames, l.id)
 	a.cancel()
 	var client *frameClient
 	if err == nil {
