@@ -194,8 +194,9 @@ func TestFailingLordHookYieldsToNextNode(t *testing.T) {
 	n1, n3 := f.Nodes[0], f.Nodes[2]
 	broken := filepath.Join(f.Dir, "broken-n1")
 	harness.WriteFile(t, broken, "")
-	if out, code := f.Cohort("step-down", "l", "--data", n1.Data); code != 0 {
-		t.Fatalf("step-down exited with %d: %s", code, out)
+	out, code := f.Cohort("step-down", "l", "--data", n1.Data)
+	if code != 1 || !strings.Contains(out, "n2 became lord of l, but lord hook 1 (test) failed") {
+		t.Fatalf("step-down exited with %d, want 1 and the failure of n2's hook: %s", code, out)
 	}
 	f.awaitLord(n3)
 	if err := os.Remove(broken); err != nil {
