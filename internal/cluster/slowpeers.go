@@ -7,7 +7,10 @@ import (
 )
 
 const (
-	// slowHandshake is the duration from which a handshake shows that one of the two nodes lacks CPU time.
+	// handshakeRoundTrips is the number of round trips in a handshake: one for TLS and one for the hello.
+	handshakeRoundTrips = 2
+	// slowHandshake is the duration, apart from the round trips, from which a handshake shows that one of the two nodes lacks
+	// CPU time.
 	slowHandshake = 500 * time.Millisecond
 	// slowPeerTime is how long a peer then counts as slow, unless a later handshake is fast.
 	slowPeerTime = 30 * time.Second
@@ -24,11 +27,12 @@ type slowPeers struct {
 }
 
 // record stores the duration of a successful handshake with addr. One that times out must not count: the network may drop its
-// large packets, which the diagnosis has to report.
-func (s *slowPeers) record(addr string, took time.Duration) {
+// large packets, which the diagnosis has to report. roundTrip is the time that the TCP connection took to open, which the peer's
+// kernel answers however busy the peer is.
+func (s *slowPeers) record(addr string, took, roundTrip time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if took < slowHandshake {
+	if took-handshakeRoundTrips*roundTrip < slowHandshake {
 		delete(s.since, addr)
 		return
 	}

@@ -83,6 +83,31 @@ func TestForgottenConnectionIsReplacedOnceSlowPeerRecovers(t *testing.T) {
 	})
 }
 
+func TestForgottenConnectionToDistantPeerIsReplaced(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
+		const roundTrip = 300 * time.Millisecond
+		a, b := w.startWithSlowHandler()
+		w.net.Delay(roundTrip/2, 0)
+		if err := w.redial(a, b); err != nil {
+			w.t.Fatal(err)
+		}
+
+		// The silence takes two timeouts to detect, and the new connection three round trips to open.
+		w.net.Forget(a.name)
+		ctx, cancel := context.WithTimeout(w.t.Context(), 2*silenceTimeout+4*roundTrip)
+		defer cancel()
+		if _, err := a.Call(ctx, b.id.ID, kindProbe, nil); err == nil {
+			w.t.Fatal("the forgotten connection answered")
+		}
+
+		start := time.Now()
+		w.wantCall(a, b)
+		if took := time.Since(start); took > roundTrip {
+			w.t.Errorf("the next call took %v", took)
+		}
+	})
+}
+
 // A path that drops large packets accepts TCP connections, but completes no handshake.
 func TestStalledHandshakesAreReportedAsBlockedTCP(t *testing.T) {
 	inBubble(t, func(w *testCluster) {
