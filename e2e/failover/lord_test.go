@@ -170,9 +170,20 @@ func placeLeader(c *harness.Cluster, lord *harness.Node, on bool) {
 			leader.Kill()
 			leader.Start()
 			c.WaitReady()
+			awaitCounted(leader)
 			leader = c.Leader("control")
 		}
 		return leader != nil && (leader == lord) == on && c.Lord() == lord
+	})
+}
+
+// awaitCounted waits for the second after a restart in which a node need not count toward the majority. The failure of another
+// node in that time is a second fault, to which the bound of a failover does not apply.
+func awaitCounted(n *harness.Node) {
+	n.Cluster.T.Helper()
+	harness.WaitUntil(n.Cluster.T, n.Name+" has run for a second", func() bool {
+		s, err := n.Status()
+		return err == nil && s.Uptime >= time.Second
 	})
 }
 
