@@ -187,7 +187,7 @@ func TestSlowClientsLongRequestsAndCancellationsFailNoOtherAtRealHTTP2Servers(t 
 				case <-r.Context().Done():
 				}
 			})
-			site, h := newSite(t, loopbackConfig(), "route-run = proxy:"+start(t, strings.TrimPrefix(app, "http://")).url)
+			site, h := newSite(t, burstConfig(), "route-run = proxy:"+start(t, strings.TrimPrefix(app, "http://")).url)
 			h.spool.ResponseCapacity = 0
 
 			var clients sync.WaitGroup

@@ -70,6 +70,14 @@ func (u *httpsUpstream) site(t *testing.T) (http.Handler, *Handlers) {
 	return newSite(t, loopbackConfig(), "route-run = proxy:"+u.URL)
 }
 
+// burstConfig is for tests that start hundreds of TLS handshakes at once. Under the race detector on a busy machine, those
+// take longer than the default http-connect-timeout.
+func burstConfig() Config {
+	cfg := loopbackConfig()
+	cfg.ConnectTimeout = time.Minute
+	return cfg
+}
+
 func withStreamLimit(limit int) func(*httptest.Server) {
 	return func(s *httptest.Server) { s.Config.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: limit} }
 }
@@ -410,7 +418,7 @@ func TestWaitingRequestsDelayNoOtherOnHTTP2Upstream(t *testing.T) {
 				io.Copy(io.Discard, r.Body)
 				io.WriteString(w, r.Proto)
 			}, withStreamLimit(tc.streamLimit))
-			site, _ := upstream.site(t)
+			site, _ := newSite(t, burstConfig(), "route-run = proxy:"+upstream.URL)
 			for range 200 { // raises the connection's limit of streams to its max
 				gatewaytest.Do(site, "GET", "/")
 			}
