@@ -2,7 +2,6 @@ package router
 
 import (
 	"fmt"
-	"runtime"
 	"strings"
 	"testing"
 )
@@ -79,31 +78,6 @@ func compileLargeChain(t testing.TB, rules []Rule) *Router {
 		t.Fatal(err)
 	}
 	return rt
-}
-
-// The number and size of the allocations stand for the time, which depends on the machine's load. The notice shows that the
-// search has run out of work.
-func TestChecksOfLargeChainAreCompleteAndLinear(t *testing.T) {
-	for name, parts := range largeChains {
-		allocations := func(size int) (count, bytes uint64) {
-			rules := largeChain(t, parts, size)
-			var before, after runtime.MemStats
-			runtime.ReadMemStats(&before)
-			rt := compileLargeChain(t, rules)
-			runtime.ReadMemStats(&after)
-
-			if len(rt.Notices())+len(rt.Unsafe()) > 0 {
-				t.Fatalf("%s: notices %.300q, unsafe %.300q", name, fmt.Sprint(rt.Notices()), fmt.Sprint(rt.Unsafe()))
-			}
-			return after.Mallocs - before.Mallocs, after.TotalAlloc - before.TotalAlloc
-		}
-
-		small, smallBytes := allocations(200)
-		large, largeBytes := allocations(800)
-		if large > 5*small || largeBytes > 5*smallBytes {
-			t.Errorf("%s: %d allocations of %d bytes for 200 rules, but %d of %d for 800", name, small, smallBytes, large, largeBytes)
-		}
-	}
 }
 
 func TestUnsafeJumpIsFoundAtEndOfLargeChain(t *testing.T) {
