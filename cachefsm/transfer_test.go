@@ -174,6 +174,8 @@ func TestTransferWaitsOneTimeoutForHungWrite(t *testing.T) {
 
 		hung.Store(true)
 		var writing sync.WaitGroup
+		defer writing.Wait()
+		defer close(resume) // also after a failure, or the node could not stop
 		writing.Go(func() { r.do("n3", inc("k")) })
 		synctest.Wait()
 
@@ -187,8 +189,5 @@ func TestTransferWaitsOneTimeoutForHungWrite(t *testing.T) {
 		if took := time.Since(start); took > leader.o.Timeout+100*time.Millisecond {
 			t.Errorf("the transfer took %v, want at most the timeout of %v", took, leader.o.Timeout)
 		}
-
-		close(resume)
-		writing.Wait()
 	})
 }

@@ -278,7 +278,10 @@ func raftMutants() []mutant {
 		},
 		{
 			"member names are not stored in the log",
-			one("cachefsm/raft.go", "return raft.ServerAddress(id + \" \" + name)", "_ = name\n	return raft.ServerAddress(id)"),
+			[]edit{
+				{"cachefsm/raft.go", "return raft.ServerAddress(id + \" \" + name)", "_ = name\n	return raft.ServerAddress(id)"},
+				{"cachefsm/members.go", "case p.Name != s.Name:", "case false:"}, // or the leader would store the names endlessly
+			},
 			nodeTest("TestDiskLossDuringOutageRemovesOldVoter"),
 		},
 		{
