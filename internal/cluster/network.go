@@ -20,6 +20,7 @@ type Network interface {
 	Dial(ctx context.Context, addr string) (net.Conn, error) // TCP
 	Addresses() ([]netip.Addr, error)                        // addresses of the interfaces that are up
 	SourceAddr(to netip.Addr) (netip.Addr, error)            // local address of the route to a destination
+	RoundTrip(conn net.Conn) time.Duration                   // of a connection from Dial; 0 if unknown
 
 	LookupHost(ctx context.Context, host string) ([]netip.Addr, error) // DNS
 }
@@ -60,6 +61,22 @@ func (systemNetwork) ListenPacket(addr string) (net.PacketConn, error) {
 
 func (systemNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return (&net.Dialer{Control: setTCPOptions, KeepAliveConfig: tcpKeepAlive}).DialContext(ctx, "tcp", addr)
+}
+
+// RoundTrip returns the kernel's measurement. The duration of Dial cannot replace it, because that includes the time for which
+// this process waits for a CPU.
+func (systemNetwork) RoundTrip(conn net.Conn) (roundTrip time.Duration) {
+	raw, err := conn.(*net.TCPConn).SyscallConn()
+	if err != nil {
+		return 0
+	}
+
+	_ = raw.Control(func(fd uintptr) { // fails only if the connection is closed
+		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+			roundTrip = time.Duration(info.Rtt) * time.Microsecond
+		}
+	})
+	return roundTrip
 }
 
 func (systemNetwork) SourceAddr(to netip.Addr) (netip.Addr, error) {

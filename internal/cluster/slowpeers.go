@@ -27,8 +27,7 @@ type slowPeers struct {
 }
 
 // record stores the duration of a successful handshake with addr. One that times out must not count: the network may drop its
-// large packets, which the diagnosis has to report. roundTrip is the time that the TCP connection took to open, which the peer's
-// kernel answers however busy the peer is.
+// large packets, which the diagnosis has to report.
 func (s *slowPeers) record(addr string, took, roundTrip time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -333,6 +333,9 @@ func (h *Host) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return h.connect(to)
 }
 
+// RoundTrip returns the time that a packet and its answer take, which is the same for all connections.
+func (h *Host) RoundTrip(net.Conn) time.Duration { return 2 * h.net.latency() }
+
 // waitForRoute blocks until traffic passes to and from ip. It fails if this host is down or ctx is done.
 func (h *Host) waitForRoute(ctx context.Context, ip netip.Addr) error {
 	for {
